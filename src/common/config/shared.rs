@@ -159,6 +159,28 @@ pub fn with_kept_entries(
     SharedSetting { toml: Some(format!("[{}]", all.join(", "))), ..change.clone() }
 }
 
+/// Returns the freezes of `setting`, each with the setting that is left without it.
+#[must_use]
+pub fn list_freezes(setting: &SharedSetting) -> Vec<(MaintenanceFreeze, SharedSetting)> {
+    let entries = setting
+        .toml
+        .as_deref()
+        .filter(|_| setting.key == FREEZE)
+        .map(split_list)
+        .unwrap_or_default();
+    let with = |entries: &[&str]| SharedSetting {
+        toml: (!entries.is_empty()).then(|| format!("[{}]", entries.join(", "))),
+        ..setting.clone()
+    };
+    let zones = TimeZoneResolver::new(Path::new("/"));
+    let split = |index: usize| {
+        let freeze =
+            read_setting(&with(&entries[index..=index]), &zones).ok()?.settings.freezes.pop()?;
+        Some((freeze, with(&[&entries[..index], &entries[index + 1..]].concat())))
+    };
+    (0..entries.len()).filter_map(split).collect()
+}
+
 /// Returns the text of each entry of a TOML list.
 fn split_list(toml: &str) -> Vec<&str> {
     match DeValue::parse(toml).map(toml::Spanned::into_inner) {

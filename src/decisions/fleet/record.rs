@@ -83,6 +83,7 @@ impl From<&NodeRecord> for HolderActivity {
 /// The update status of a machine. All times are by the machine's own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts of a stored format")]
 pub struct NodeUpdateStatus {
     /// The code of the machine's main verdict.
     pub verdict: String,

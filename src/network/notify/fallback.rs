@@ -53,9 +53,9 @@ pub(super) async fn raise_alarms(
         for message in due {
             let text = format!("{}: {}", message.subject, message.lines.join(" "));
             if message.is_closing() {
-                info!("{text}")
+                info!("{text}");
             } else {
-                error!("{text}")
+                error!("{text}");
             }
             if !Box::pin(has_fleet_sender(store)).await.unwrap_or(false)
                 && let Err(failure) = delivery.deliver(&mail, &message).await

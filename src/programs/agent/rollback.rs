@@ -60,7 +60,7 @@ pub(super) async fn preview_rollback(
 
 /// Asks the executor which changes a rollback would make: that of the `failed` plan, or else that of the
 /// confirmed update which `name` and `last` [choose](choose_change).
-async fn fetch_rollback_preview(
+pub(super) async fn fetch_rollback_preview(
     bus: &Connection,
     failed: Option<&PlanId>,
     (name, last): (&str, Option<&PlanId>),

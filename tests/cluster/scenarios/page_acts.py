@@ -1,4 +1,4 @@
-"""An administrator halts, resumes, quarantines, lifts, installs, reboots and frees a slot on the hub's page, in Chromium and
+"""An administrator halts, resumes, quarantines, lifts, installs, reboots, rolls back, freezes and forgets on the hub's page, in Chromium and
 without JavaScript. The history has each action under their name. A viewer and forged requests change nothing, and text from
 machines stays text in every view.
 """
@@ -8,7 +8,7 @@ import json
 import re
 import ssl
 from contextlib import closing
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from urllib.parse import quote, urlencode
 
 from lab import hubs, page
@@ -46,7 +46,9 @@ def scenario(lab: Lab) -> None:
         halts_by_keyboard_and_resumes(browser, url, node)
         quarantines_and_lifts(browser, url, node)
         installs_and_reboots(browser, url, node)
-        frees_a_slot(browser, url, hub)
+        acts_on_one_machine(lab, browser, url, node)
+        freezes_and_thaws(browser, url, node)
+        frees_a_slot(browser, url, node, hub)
         everything_is_in_the_history(browser, url)
         browser.call("Emulation.setScriptExecutionDisabled", value=False)
         times_are_in_the_readers_zone(browser, url)
@@ -188,7 +190,52 @@ def installs_and_reboots(browser: Browser, url: str, node: Node) -> None:
     assert on(node, "2.0", PACKAGES)
 
 
-def frees_a_slot(browser: Browser, url: str, hub: HubClient) -> None:
+def acts_on_one_machine(lab: Lab, browser: Browser, url: str, node: Node) -> None:
+    def offered() -> list[str]:
+        browser.open(f"{url}machine?id={node.id}")
+        return browser.texts("main .actions a")
+
+    def order(label: str) -> None:
+        until(f"the page offers {label}", lambda: f"{label}…" in offered(), 90, 1, offered)
+        browser.press(label)
+        confirm(browser)
+        # Reading the status makes the agent look at the lock before its next poll.
+        node.status()
+
+    assert "Update now…" not in offered() and "Forget it…" not in offered()
+    lab.offer("3.0", PACKAGES)
+    node.look()
+    order("Update now")
+    until("it is updated", lambda: on(node, "3.0", PACKAGES) and node.phase() == "steady", 120, 1)
+    order("Roll back")
+    until("it is rolled back", lambda: on(node, "2.0", PACKAGES) and node.phase() == "steady", 120, 1)
+    until("there is no second rollback", lambda: offered() == ["Reboot now…"], 30, 1, offered)
+    node.rebootctl("halt", "--reason", "a test")
+    until("nothing is offered that a halt would stop", lambda: offered() == [], 30, 1, offered)
+    node.rebootctl("resume")
+    boot = node.boot_id
+    order("Reboot now")
+    until("it has rebooted", lambda: node.boot_id not in (None, boot) and node.phase() == "steady", 180, 1)
+
+
+def freezes_and_thaws(browser: Browser, url: str, node: Node) -> None:
+    today = datetime.now(UTC).date()
+    for first, last, reason in [(today - timedelta(1), today + timedelta(1), "a sale"), (today + timedelta(9), "", "an audit")]:
+        browser.open(url)
+        browser.fill(**{"from": str(first), "to": str(last)})
+        browser.press("Freeze")
+        confirm(browser, reason)
+    until("the machine is frozen", lambda: "a sale" in node.status()["window"], 90, 1)
+    until("the page says so", lambda: browser.open(url) or "frozen" in browser.texts("#groups tbody th")[0], 30, 1)
+    browser.press("End the freeze")
+    confirm(browser)
+    until("the machine is no longer frozen", lambda: "frozen" not in node.status()["window"], 90, 1)
+    assert "an audit" in browser.texts("#groups")[0] and "a sale" not in browser.texts("#groups")[0]
+    browser.open(f"{url}action?do=freeze&from=2001-01-01")
+    assert browser.texts("h1") == ["Not possible"]
+
+
+def frees_a_slot(browser: Browser, url: str, node: Node, hub: HubClient) -> None:
     """Only that of a machine which seems dead. It also withdraws an order that the machine would never take."""
     record = {"name": "db-1", "phase": "rebooting", "text": "", "service": "down", "report": {"groups": ["db"]}}
     hub.post("node", {"id": "dead", "record": record})
@@ -208,6 +255,8 @@ def frees_a_slot(browser: Browser, url: str, hub: HubClient) -> None:
     browser.press("Free its slot")
     confirm(browser, "scrapped")
     assert browser.texts("#now tbody th") == ["cache"]
+    browser.open(f"{url}action?do=forget&id={node.id}")
+    assert browser.texts("h1") == ["Not possible"]
     browser.open(f"{url}action?do=unlock&id=busy")
     assert browser.texts("h1") == ["Not possible"]
     browser.open(f"{url}action?do=install&package=lab-docs&group=db")

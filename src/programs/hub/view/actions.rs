@@ -8,17 +8,21 @@ use lockkeeper_core::{
     lock::{
         author::Author,
         change::{SemaphoreAdminOp, SemaphoreChange},
-        order::{FleetOrder, is_valid_package_list},
+        order::{FleetOrder, MachineAction, is_valid_package_list},
         semaphore::{ETCD_MEMBERS_GROUP, GroupHalt, LockSlotHolder},
     },
     packages::version::NamedVersion,
     quarantine::{Lift, QuarantineChange, QuarantineEntry},
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_fleet::overview::{Fleet, FleetMachine};
-use lockkeeper_lock::fleetlock::access::short_digest;
+use lockkeeper_fleet::{
+    overview::{Fleet, FleetMachine},
+    record::HubContact,
+    shared_settings::{SharedSetting, SharedSettings},
+};
+use lockkeeper_lock::fleetlock::{access::short_digest, wire::PublishNodeRecordRequest};
 
-use super::{frame::Frame, query::action_link, sessions::Login};
+use super::{frame::Frame, query::action_link, sessions::Login, viewer::FleetSnapshot};
 use crate::{handler::FleetLockRequestHandler, response::HubResponse};
 
 const ORDER_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
@@ -37,9 +41,12 @@ impl Fields {
     }
 }
 
-enum Change {
+pub(super) enum Change {
     Group(String, SemaphoreAdminOp),
     Quarantine(QuarantineChange),
+    Setting(SharedSetting),
+    /// Has a node id.
+    Forget(String),
 }
 
 #[derive(Default)]
@@ -56,22 +63,23 @@ pub(super) struct Proposal<'a> {
     pub needs_reason: bool,
     /// What the next page says.
     pub notice: &'static str,
-    changes: Vec<Change>,
+    pub changes: Vec<Change>,
 }
 
-struct Request<'a> {
-    fleet: &'a Fleet,
-    fields: &'a Fields,
+pub(super) struct Request<'a> {
+    pub fleet: &'a Fleet,
+    pub settings: &'a SharedSettings,
+    pub fields: &'a Fields,
     /// The one group in the fields, or else all that have a machine or a lock.
-    groups: Vec<&'a str>,
+    pub groups: Vec<&'a str>,
     /// Names those groups.
-    scope: String,
-    by: Author,
-    now: Timestamp,
+    pub scope: String,
+    pub by: Author,
+    pub now: Timestamp,
 }
 
 /// Returns whether the page offers to free the slot of `holder`.
-pub(super) fn seems_dead(fleet: &Fleet, holder: &LockSlotHolder) -> bool {
+fn seems_dead(fleet: &Fleet, holder: &LockSlotHolder) -> bool {
     let is_silent =
         fleet.machines.get(&holder.node).is_some_and(|machine| machine.silent_secs.is_some());
     holder.overdue || is_silent
@@ -79,7 +87,7 @@ pub(super) fn seems_dead(fleet: &Fleet, holder: &LockSlotHolder) -> bool {
 
 /// Returns the label and the address of `action`, unless the reader may not take it, or it would be refused.
 pub(super) fn offer(
-    fleet: &Fleet,
+    snapshot: &FleetSnapshot,
     frame: &Frame,
     action: &str,
     pairs: &[(&str, &str)],
@@ -87,13 +95,18 @@ pub(super) fn offer(
     let login = frame.login.as_ref().filter(|login| login.is_administrator())?;
     let fields = [("do", action)].into_iter().chain(pairs.iter().copied());
     let fields = Fields(fields.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
-    let proposal = Proposal::new(fleet, &fields, login, frame.now).ok()?;
-    Some((proposal.label, action_link(action, pairs)))
+    let proposal = Proposal::new(snapshot, &fields, login, frame.now).ok()?;
+    let pairs: Vec<_> = pairs.iter().copied().filter(|(_, value)| !value.is_empty()).collect();
+    Some((proposal.label, action_link(action, &pairs)))
 }
 
 pub(super) fn describe_order(order: &FleetOrder) -> String {
-    if order.is_reboot() {
-        return "reboot".to_owned();
+    match order.machine.as_ref().map(|machine| &machine.action) {
+        Some(MachineAction::Apply) => return "update one machine".to_owned(),
+        Some(MachineAction::Reboot) => return "reboot one machine".to_owned(),
+        Some(MachineAction::Rollback(_)) => return "roll back one machine".to_owned(),
+        None if order.is_reboot() => return "reboot".to_owned(),
+        None => {}
     }
     format!("install {}", abbreviated_list(order.packages.iter().map(String::as_str), 50))
 }
@@ -101,7 +114,7 @@ pub(super) fn describe_order(order: &FleetOrder) -> String {
 impl<'a> Proposal<'a> {
     /// The error says why there is nothing to confirm.
     pub(super) fn new(
-        fleet: &'a Fleet,
+        FleetSnapshot { fleet, settings, .. }: &'a FleetSnapshot,
         fields: &'a Fields,
         login: &Login,
         now: Timestamp,
@@ -118,7 +131,8 @@ impl<'a> Proposal<'a> {
             one if all.contains(one) => (vec![one], format!("group {one}")),
             other => return Err(format!("No machine is in group {other}.")),
         };
-        let request = Request { fleet, fields, groups, scope, by: login.signature(), now };
+        let request =
+            Request { fleet, settings, fields, groups, scope, by: login.signature(), now };
         let proposal = match fields.get("do") {
             "halt" => request.halt(),
             "resume" if request.halts().any(|(_, halt)| halt.by == Author::Hub) => {
@@ -131,6 +145,10 @@ impl<'a> Proposal<'a> {
             "reboot" => request.reboot()?,
             "withdraw" => request.withdraw(),
             "unlock" => request.unlock(),
+            "forget" => request.forget(),
+            "freeze" => request.freeze()?,
+            "unfreeze" => request.unfreeze(),
+            action @ ("apply" | "restart" | "rollback") => request.order_machine(action)?,
             _ => return Err("There is no such action.".to_owned()),
         };
         if proposal.changes.is_empty() {
@@ -185,7 +203,7 @@ impl ConfirmedChanges {
 }
 
 impl<'a> Request<'a> {
-    fn reason(&self) -> String {
+    pub(super) fn reason(&self) -> String {
         sanitize_to_one_line(self.fields.get("reason"))
     }
 
@@ -360,8 +378,11 @@ impl<'a> Request<'a> {
     }
 
     fn withdraw(&self) -> Proposal<'a> {
-        let orders =
-            || self.orders().filter(|(_, order)| order.id.to_string() == self.fields.get("id"));
+        let orders = || {
+            self.orders().filter(|(_, order)| {
+                order.machine.is_none() && order.id.to_string() == self.fields.get("id")
+            })
+        };
         let withdraw = |(group, order): (&str, &FleetOrder)| {
             Change::Group(group.to_owned(), SemaphoreAdminOp::WithdrawOrder { id: order.id })
         };
@@ -376,7 +397,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    fn unlock(&self) -> Proposal<'a> {
+    pub(super) fn unlock(&self) -> Proposal<'a> {
         let holder = self.fleet.holders().remove(self.fields.get("id"));
         let Some((holder, groups)) = holder.filter(|(holder, _)| seems_dead(self.fleet, holder))
         else {
@@ -410,6 +431,16 @@ async fn apply(
     let (group, op) = match change {
         Change::Quarantine(change) => {
             return handler.change_quarantine(change, &login.caller).await.map(drop);
+        }
+        Change::Setting(setting) => {
+            return handler.read_or_change_settings(Some(setting), &login.caller).await.map(drop);
+        }
+        Change::Forget(id) => {
+            let request = PublishNodeRecordRequest { id: id.clone(), record: None };
+            handler
+                .store_or_delete_node_record(request, &login.caller, HubContact::default())
+                .await?;
+            return Ok(handler.store.forget_machine(&id).await?);
         }
         Change::Group(group, op) => (group, op),
     };

@@ -22,9 +22,10 @@ use lockkeeper_fleet::{
 use lockkeeper_lock::LockStoreError;
 
 use super::{
-    actions::{describe_order, offer, seems_dead},
+    actions::{describe_order, offer},
     frame::{Frame, css_class},
-    query::{PageQuery, action_link, link},
+    groups::{Freeze, GroupRow},
+    query::{PageQuery, link},
     timeline::Timeline,
     trend::TrendChart,
     viewer::{CachedFleetReader, FleetSnapshot},
@@ -40,7 +41,10 @@ const MAX_ORDERS: usize = 5;
 pub(super) struct FleetPage<'a> {
     frame: &'a Frame,
     address: &'a PageQuery,
+    snapshot: &'a FleetSnapshot,
     fleet: &'a Fleet,
+    group_rows: BTreeMap<&'a str, GroupRow>,
+    freezes: Vec<Freeze>,
     totals: [(PatchState, usize); 6],
     incidents: Vec<Incident<'a>>,
     /// The index of the first incident of each affected machine and each halted group.
@@ -114,7 +118,10 @@ impl<'a> FleetPage<'a> {
         Ok(Self {
             frame,
             address,
+            snapshot,
             fleet,
+            group_rows: GroupRow::all(fleet, frame),
+            freezes: Freeze::all(&snapshot.settings, frame.now),
             totals: PatchState::totals(fleet.machines.values(), frame.now),
             incidents,
             incident_of_machine,
@@ -161,10 +168,6 @@ impl<'a> FleetPage<'a> {
         self.address.limit("attention", 10)
     }
 
-    fn needs_reboots(&self) -> bool {
-        self.totals.iter().any(|(state, count)| *state == PatchState::NeedsReboot && *count > 0)
-    }
-
     /// Returns the link to the incident that explains the state of a machine.
     fn incident_link(&self, id: &str, machine: &FleetMachine) -> Option<String> {
         let halt =
@@ -186,12 +189,11 @@ impl<'a> FleetPage<'a> {
             "lift" => ("entry", &*incident.entry?.id),
             _ => ("id", incident.culprits.first().copied()?),
         };
-        offer(self.fleet, self.frame, action, &[subject])
+        offer(self.snapshot, self.frame, action, &[subject])
     }
 
-    fn unlock_link(&self, holder: &LockSlotHolder) -> Option<String> {
-        let is_offered = self.frame.may_act() && seems_dead(self.fleet, holder);
-        is_offered.then(|| action_link("unlock", &[("id", &holder.node)]))
+    fn offer(&self, action: &str, id: impl std::fmt::Display) -> Option<(&'static str, String)> {
+        offer(self.snapshot, self.frame, action, &[("id", &id.to_string())])
     }
 
     /// Returns the groups in which a machine is out of service or waits for a slot.
@@ -230,8 +232,4 @@ impl<'a> FleetPage<'a> {
             link("./", "state", state) + "#machines"
         }
     }
-}
-
-fn withdraw_link(order: &FleetOrder) -> String {
-    action_link("withdraw", &[("id", &order.id.to_string())])
 }

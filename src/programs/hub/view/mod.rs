@@ -4,6 +4,8 @@ mod actions;
 mod exports;
 mod fleet_page;
 mod frame;
+mod groups;
+mod machine_actions;
 mod pages;
 mod query;
 mod responses;

@@ -19,9 +19,10 @@ use lockkeeper_fleet::{
 use lockkeeper_lock::LockStoreError;
 
 use super::{
-    actions::{Fields, Proposal},
+    actions::{Fields, Proposal, offer},
     exports::read_patch_report,
     frame::{Frame, css_class},
+    machine_actions::MACHINE_ACTIONS,
     query::{PageQuery, action_link, link},
     sessions::Login,
     viewer::{CachedFleetReader, FleetSnapshot},
@@ -29,7 +30,7 @@ use super::{
 
 const MAX_NAMES_IN_ORDER: usize = 50;
 /// The fields that say what an action is about.
-const ACTION_FIELDS: [&str; 6] = ["do", "group", "package", "version", "entry", "id"];
+const ACTION_FIELDS: [&str; 8] = ["do", "group", "package", "version", "entry", "id", "from", "to"];
 
 #[derive(Template)]
 #[template(path = "machine.html")]
@@ -41,6 +42,8 @@ pub(super) struct MachinePage<'a> {
     machine: Option<&'a FleetMachine>,
     /// The incidents that concern the machine, with their places on the first page.
     incidents: Vec<(usize, Incident<'a>)>,
+    /// The label and the address of each action that is possible now.
+    actions: Vec<(&'static str, String)>,
     log: Option<PublishedLog>,
     forecast: OutageForecast,
     events: Vec<AuditEvent>,
@@ -86,7 +89,22 @@ impl<'a> MachinePage<'a> {
             .rev()
             .map(|(group, entry)| AuditEvent::from_lock(group, entry))
             .collect();
-        Ok(Some(Self { frame, address, id, name, machine, incidents, log, forecast, events }))
+        let actions = MACHINE_ACTIONS
+            .iter()
+            .filter_map(|action| offer(snapshot, frame, action, &[("id", id)]))
+            .collect();
+        Ok(Some(Self {
+            frame,
+            address,
+            id,
+            name,
+            machine,
+            incidents,
+            actions,
+            log,
+            forecast,
+            events,
+        }))
     }
 
     /// Returns the machine's verdicts, without those that an incident tells.
@@ -119,6 +137,8 @@ pub(super) struct UpdatesPage<'a> {
     unknown: Vec<MachineName<'a>>,
     /// The host name, if the list is that of one machine.
     machine: Option<&'a str>,
+    /// An order would be refused.
+    is_halted: bool,
 }
 
 impl<'a> UpdatesPage<'a> {
@@ -145,6 +165,7 @@ impl<'a> UpdatesPage<'a> {
             sources,
             unknown,
             machine: only.map(|(_, machine)| &*machine.record.name),
+            is_halted: fleet.groups.values().any(|view| view.slots.halt.is_some()),
         })
     }
 
@@ -166,6 +187,7 @@ impl<'a> UpdatesPage<'a> {
             names.extend(Some(name).filter(|name| !names.contains(name)));
         }
         let label = match names.len() {
+            _ if self.is_halted => return None,
             0 => return None,
             1..=MAX_NAMES_IN_ORDER => "Install the security updates now…".to_owned(),
             _ => format!("Install the {MAX_NAMES_IN_ORDER} oldest security updates now…"),
@@ -176,10 +198,10 @@ impl<'a> UpdatesPage<'a> {
 }
 
 /// Returns the label and the link of each action on a pending version.
-fn actions_on(source: &PendingSource<'_>) -> Vec<(&'static str, String)> {
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "a template passes references")]
+fn actions_on(source: &PendingSource<'_>, is_halted: &bool) -> Vec<(&'static str, String)> {
     let version = [("package", &*source.named.name), ("version", &source.named.version)];
-    let install = source
-        .can_be_ordered()
+    let install = (source.can_be_ordered() && !is_halted)
         .then(|| ("Install now", action_link("install", &[("package", source.name_in_order())])));
     let quarantine = match source.entry {
         Some(entry) => ("Lift quarantine", action_link("lift", &[("entry", &entry.id)])),

@@ -212,7 +212,7 @@ impl Visit<'_> {
         viewer.forget_snapshot().await;
         let snapshot = viewer.snapshot().await?;
         let proposal =
-            Proposal::new(&snapshot.fleet, &form, &login, self.frame.now).map_err(not_possible)?;
+            Proposal::new(&snapshot, &form, &login, self.frame.now).map_err(not_possible)?;
         if proposal.digest() != form.get("seen") {
             return self
                 .ask_for_confirmation(
@@ -245,7 +245,7 @@ impl Visit<'_> {
     ) -> Result<PageResponse, PageError> {
         let (login, snapshot) = (self.administrator()?, self.viewer.snapshot().await?);
         let proposal =
-            Proposal::new(&snapshot.fleet, fields, login, self.frame.now).map_err(not_possible)?;
+            Proposal::new(&snapshot, fields, login, self.frame.now).map_err(not_possible)?;
         let status = if problem.is_empty() { StatusCode::OK } else { StatusCode::CONFLICT };
         let mut problem = problem;
         if fields.get("do") == "quarantine" {

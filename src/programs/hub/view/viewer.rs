@@ -17,6 +17,7 @@ use lockkeeper_fleet::{
     incidents::{Incident, MachineName, find_incidents},
     overview::{Fleet, FleetMachine},
     search::SearchResult,
+    shared_settings::SharedSettings,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore};
@@ -45,6 +46,7 @@ const TREND_INTERVAL: Duration = Duration::from_secs(15 * 60);
 #[derive(Debug)]
 pub(super) struct FleetSnapshot {
     pub fleet: Fleet,
+    pub settings: SharedSettings,
     /// The reasons why notifications cannot be delivered.
     pub problems: Vec<String>,
     /// The setting `notify.unchecked_after`.
@@ -179,7 +181,14 @@ impl CachedFleetReader {
         }
         fixes.mark_lagging_machines(&mut fleet);
         let trend = self.trend.lock().await.record(&fleet, clock::wall_clock_now());
-        Ok(FleetSnapshot { fleet, problems, unchecked_after: self.unchecked_after, trend })
+        let settings = self.store().shared_settings(None).await?;
+        Ok(FleetSnapshot {
+            fleet,
+            settings,
+            problems,
+            unchecked_after: self.unchecked_after,
+            trend,
+        })
     }
 
     /// Returns the lock history of one machine, oldest first.

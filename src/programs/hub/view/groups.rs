@@ -1,0 +1,132 @@
+//! The groups with their windows and freezes, and the [actions](super::actions) on freezes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use lockkeeper_config::shared::{check_shared_setting, list_freezes, with_kept_entries};
+use lockkeeper_core::{text::abbreviated_list, window::MaintenanceFreeze};
+use lockkeeper_fleet::{
+    overview::Fleet,
+    shared_settings::{SharedSetting, SharedSettings},
+};
+use lockkeeper_lock::fleetlock::access::short_digest;
+use serde_json::json;
+
+use super::{
+    actions::{Change, Proposal, Request},
+    frame::Frame,
+};
+
+#[derive(Default)]
+pub(super) struct GroupRow {
+    pub machines: usize,
+    /// How many of them are in a freeze now, also by their own settings.
+    pub frozen: usize,
+    windows: BTreeSet<String>,
+}
+
+/// A freeze that was set for a group or for the fleet.
+pub(super) struct Freeze {
+    pub id: String,
+    pub text: String,
+    /// The setting without it.
+    rest: SharedSetting,
+}
+
+impl GroupRow {
+    pub(super) fn all<'a>(fleet: &'a Fleet, frame: &Frame) -> BTreeMap<&'a str, Self> {
+        let mut rows = BTreeMap::<_, Self>::new();
+        for machine in fleet.machines.values() {
+            let schedule = machine.report().and_then(|report| report.schedule.as_ref());
+            let is_frozen = schedule.is_some_and(|own| {
+                own.freezes.iter().any(|(from, to)| (*from..*to).contains(&frame.now.as_second()))
+            });
+            for group in machine.groups() {
+                let row = rows.entry(group.as_str()).or_default();
+                (row.machines, row.frozen) =
+                    (row.machines + 1, row.frozen + usize::from(is_frozen));
+                row.windows
+                    .extend(Some(frame.next_window(machine)).filter(|window| !window.is_empty()));
+            }
+        }
+        rows
+    }
+
+    pub(super) fn windows(&self) -> String {
+        abbreviated_list(self.windows.iter().map(String::as_str), 3)
+    }
+}
+
+impl Freeze {
+    /// Returns those that have not ended by `now` in every time zone.
+    pub(super) fn all(settings: &SharedSettings, now: jiff::Timestamp) -> Vec<Self> {
+        let today = jiff::tz::TimeZone::fixed(jiff::tz::offset(-12)).to_datetime(now).date();
+        let current =
+            settings.values.iter().flat_map(list_freezes).filter(|(freeze, _)| freeze.to >= today);
+        let describe = |(MaintenanceFreeze { from, to, reason, .. }, rest): (_, SharedSetting)| {
+            let text = format!("{from} to {to}, for {}: {reason}", rest.scope());
+            Self {
+                id: short_digest(&text),
+                text: text.trim_end_matches([':', ' ']).to_owned(),
+                rest,
+            }
+        };
+        current.map(describe).collect()
+    }
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn freeze(&self) -> Result<Proposal<'a>, String> {
+        let [from, to, group] = ["from", "to", "group"].map(|key| self.fields.get(key));
+        let to = if to.is_empty() { from } else { to };
+        let new = SharedSetting {
+            group: Some(group.to_owned()).filter(|group| !group.is_empty()),
+            key: "freeze".to_owned(),
+            toml: Some(format!(
+                "[{{ from = {}, to = {}, reason = {} }}]",
+                json!(from),
+                json!(to),
+                json!(self.reason())
+            )),
+            by: self.by.to_string(),
+            at: self.now,
+        };
+        let all = with_kept_entries(&new, self.settings, true, self.now);
+        for setting in [&new, &all] {
+            check_shared_setting(setting, Path::new("/"))
+                .map_err(|why| format!("Nothing was changed: {why}."))?;
+        }
+        if Freeze::all(&SharedSettings { values: vec![new], ..SharedSettings::default() }, self.now)
+            .is_empty()
+        {
+            return Err("These days have passed.".to_owned());
+        }
+        Ok(Proposal {
+            title: format!("Freeze {}", self.scope),
+            explanation: "On these days, by each machine's own time zone, no update or reboot begins unless somebody orders it.",
+            details: vec![format!("{from} to {to}")],
+            needs_reason: true,
+            notice: "The freeze is set. The machines follow within a minute.",
+            changes: vec![Change::Setting(all)],
+            ..Proposal::default()
+        })
+    }
+
+    pub(super) fn unfreeze(&self) -> Proposal<'a> {
+        let found = Freeze::all(self.settings, self.now)
+            .into_iter()
+            .find(|freeze| freeze.id == self.fields.get("id"));
+        let Some(Freeze { text, rest, .. }) = found else { return Proposal::default() };
+        Proposal {
+            label: "End",
+            title: "End the freeze".to_owned(),
+            explanation: "The machines take their turns again in their windows. Other freezes stay.",
+            details: vec![text],
+            notice: "The freeze has ended.",
+            changes: vec![Change::Setting(SharedSetting { by: self.by.to_string(), ..rest })],
+            ..Proposal::default()
+        }
+    }
+}

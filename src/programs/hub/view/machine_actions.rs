@@ -1,0 +1,115 @@
+//! The [actions](super::actions) on one machine.
+
+use jiff::SignedDuration;
+use lockkeeper_core::lock::{
+    change::SemaphoreAdminOp,
+    order::{FleetOrder, MachineAction, MachineOrder},
+};
+
+use super::actions::{Change, Proposal, Request, describe_order};
+
+/// The actions that a machine's page offers, if they are possible.
+pub(super) const MACHINE_ACTIONS: [&str; 4] = ["apply", "restart", "rollback", "forget"];
+/// A machine that has not taken its order by then would surprise whoever gave it.
+const ORDER_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
+
+impl<'a> Request<'a> {
+    pub(super) fn order_machine(&self, action: &str) -> Result<Proposal<'a>, String> {
+        let node = self.fields.get("id");
+        let machine = self.fleet.machines.get(node).filter(|machine| machine.silent_secs.is_none());
+        let report =
+            machine.and_then(|machine| machine.report()).filter(|report| report.takes_orders);
+        let (Some(machine), Some((report, group))) =
+            (machine, report.and_then(|report| Some((report, report.groups.first()?))))
+        else {
+            return Err("This machine does not report, or takes no orders.".to_owned());
+        };
+        let (name, phase) = (&machine.record.name, &*machine.record.phase);
+        let views = || report.groups.iter().filter_map(|group| self.fleet.groups.get(group));
+        // A failed machine has its slot already.
+        let may_begin = if phase == "failed" {
+            action == "rollback"
+        } else {
+            phase == "steady" && views().all(|view| view.slots.halt.is_none())
+        };
+        if !may_begin {
+            return Err(format!("{name} is busy, or its group is halted."));
+        }
+        let has_updates = (report.staged.all > 0 || !report.container_updates.is_empty())
+            && report.recovery.is_none();
+        let rollback = report.rollback.clone().filter(|(_, until)| *until > self.now);
+        let (action, label, verb, explanation) = match (action, rollback) {
+            ("apply", _) if has_updates => (
+                MachineAction::Apply,
+                "Update now",
+                "Update",
+                "It installs its updates in its turn, and reboots if it has to. It waits for no window or freeze.",
+            ),
+            ("restart", _) => (
+                MachineAction::Reboot,
+                "Reboot now",
+                "Reboot",
+                "It installs its staged updates and reboots in its turn. It waits for no window or freeze.",
+            ),
+            ("rollback", Some((plan, _))) => (
+                MachineAction::Rollback(plan),
+                "Roll back",
+                "Roll back",
+                "It returns to the versions before its last update, in its turn. It waits for no window or freeze.",
+            ),
+            _ => return Err(format!("{name} has no such update.")),
+        };
+        let standing = self.fleet.groups.get(group).and_then(|view| view.slots.order.as_deref());
+        let replaced = standing.filter(|order| order.expires > self.now && order.machine.is_none());
+        let expires = self.now.checked_add(ORDER_LIFETIME).unwrap_or(self.now);
+        let order = FleetOrder::for_machine(
+            MachineOrder { node: node.to_owned(), action },
+            self.now,
+            expires,
+        );
+        // A group holds one order, so that of another machine must have been taken.
+        let is_untaken = |order: &FleetOrder| {
+            let other = order
+                .machine
+                .as_ref()
+                .and_then(|other| self.fleet.machines.get(&other.node)?.report());
+            order.expires > self.now
+                && other.is_some_and(|other| {
+                    other.order.as_ref().is_none_or(|own| own.order != Some(order.id))
+                })
+                && self.now.duration_since(order.id) < SignedDuration::from_mins(3)
+        };
+        if standing.is_some_and(is_untaken) {
+            return Err(format!(
+                "A machine of group {group} has not taken its order yet. That takes a minute."
+            ));
+        }
+        Ok(Proposal {
+            label,
+            title: format!("{verb} {name}"),
+            explanation,
+            details: replaced
+                .map(|order| format!("This replaces the order to {}.", describe_order(order)))
+                .into_iter()
+                .collect(),
+            notice: "Ordered. The machine takes the order within a minute.",
+            changes: vec![Change::Group(group.clone(), SemaphoreAdminOp::Order(order))],
+            ..Proposal::default()
+        })
+    }
+
+    pub(super) fn forget(&self) -> Proposal<'a> {
+        let id = self.fields.get("id");
+        let machine = self.fleet.machines.get(id).filter(|machine| machine.silent_secs.is_some());
+        let Some(machine) = machine else { return Proposal::default() };
+        let mut slots = self.unlock();
+        slots.changes.push(Change::Forget(id.to_owned()));
+        Proposal {
+            label: "Forget it",
+            title: format!("Forget {}", machine.record.name),
+            explanation: "Do this only if the machine is gone for good. Nobody waits for it any more, or watches its updates. It comes back if it reports again.",
+            notice: "The machine is forgotten.",
+            ..slots
+        }
+    }
+}
