@@ -89,8 +89,13 @@ fn load_broken_sources(layout: &SystemPathLayout) -> BrokenSources {
 /// Returns a verdict for each broken source that the last refresh skipped.
 pub(super) fn broken_source_verdicts(layout: &SystemPathLayout) -> Vec<Verdict> {
     let note = |SourceFailure { since, entry: (file, _), why }| {
+        let remedy = if why.contains("' changed its '") {
+            "`apt-get update --allow-releaseinfo-change` accepts that"
+        } else {
+            "fix or remove it"
+        };
         let text = format!(
-            "a package source in {file} is broken, and updates continue without it: {why}; fix or remove it"
+            "a package source in {file} is broken, and updates continue without it: {why}; {remedy}"
         );
         Verdict::new(VerdictCode::SourceSilent, text).with_start_time(since)
     };
