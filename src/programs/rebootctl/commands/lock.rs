@@ -199,6 +199,12 @@ pub async fn forget_machine(
     let store = connection.store()?;
     let (fleet, none) = (store.read_fleet().await?, || format!("no machine is called {query}"));
     let holders = fleet.holders();
+    // A machine that was installed again has left a silent record with its name.
+    let silent = fleet
+        .machines
+        .iter()
+        .filter(|(_, one)| one.record.name == query && one.silent_secs.is_some());
+    let query = if let [(only, _)] = silent.collect::<Vec<_>>()[..] { only } else { query };
     let found = find_machine_or_holder(query, &fleet, holders.values().map(|(holder, _)| *holder))?;
     let NodeLookupCandidate { id, name } =
         found.ok_or_else(|| CliError::Failed(none()).on_one_line())?;
