@@ -6,7 +6,6 @@ use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_config as config;
 use lockkeeper_core::text::sanitize_to_one_line;
 use lockkeeper_fleet::{
-    fixes::FixDocuments,
     report::{PatchReport, PeriodSummary, log_documents},
     select::MachineSelection,
     table::Table,
@@ -91,11 +90,8 @@ pub async fn show_patch_report(
     let zone = config::system_time_zone(Path::new("/")).zone;
     let (since, connection) =
         (resolve_since(args.since, &zone)?, LockConnection::from_target(&target));
-    let (mut fleet, mut fixes) = (connection.fetch_fleet().await?, FixDocuments::default());
-    for _ in 0..FixDocuments::ROUNDS {
-        connection.visit_documents(fixes.missing(&fleet), |id, text| fixes.add(id, text)).await?;
-    }
-    fixes.mark_lagging_machines(&mut fleet);
+    let mut fleet = connection.fetch_fleet().await?;
+    connection.mark_lagging_machines(&mut fleet).await?;
     let selection =
         MachineSelection { group: target.group.unwrap_or_default(), ..MachineSelection::default() };
     let (machines, mut periods) = (selection.select_machines(&fleet), BTreeMap::new());

@@ -11,6 +11,7 @@ use lockkeeper_api::{
 use lockkeeper_core::lock::{change::SemaphoreChange, history::LockHistoryEntry};
 use lockkeeper_fleet::{
     documents::{DOCUMENTS_PER_REQUEST, DocumentId},
+    fixes::FixDocuments,
     overview::{Fleet, FleetMachine},
     record::HolderActivity,
 };
@@ -186,6 +187,16 @@ impl LockConnection {
                 visit(id, &text);
             }
         }
+        Ok(())
+    }
+
+    /// Counts the fixes that other machines have installed for those that are not offered them, as the page does.
+    pub(super) async fn mark_lagging_machines(&self, fleet: &mut Fleet) -> Result<(), CliError> {
+        let mut fixes = FixDocuments::default();
+        for _ in 0..FixDocuments::ROUNDS {
+            self.visit_documents(fixes.missing(fleet), |id, text| fixes.add(id, text)).await?;
+        }
+        fixes.mark_lagging_machines(fleet);
         Ok(())
     }
 

@@ -68,7 +68,11 @@ pub async fn list_nodes(
     };
     // Returns the list, and a note on the machines that a search could not judge.
     let show = async || -> Result<(String, Option<String>), CliError> {
-        let snapshot = connection.fetch_fleet().await?;
+        let mut snapshot = connection.fetch_fleet().await?;
+        if output.screen().is_some() && !long && !watch {
+            // Only root may read the documents; others get each machine's own count.
+            let _ = connection.mark_lagging_machines(&mut snapshot).await;
+        }
         let (mut machines, mut result) =
             (selection.select_machines(&snapshot), SearchResult::default());
         if let Some(search) = &search {
