@@ -284,17 +284,13 @@ pub fn format_accepted_failures(doc: &AcceptedFailuresDoc) -> String {
         let _ = writeln!(
             text,
             "still missing{}: {missing}",
-            if doc.was_idle { "" } else { ", so the slot is kept" }
+            if doc.was_idle { "" } else { ", so this machine stays out of service" }
         );
         return text;
     }
-    text.push_str(if doc.was_idle {
-        "this machine counts as in service again\n"
-    } else {
-        "the slot is released\n"
-    });
+    text.push_str("this machine counts as in service again\n");
     if !doc.resumed.is_empty() {
-        let _ = writeln!(text, "no longer halted: {}", doc.resumed.join(", "));
+        text.push_str("updates are no longer halted\n");
     }
     text
 }

@@ -31,6 +31,7 @@ use crate::{
     args::{LockCommandArgs, LockSelectorArgs},
     error::CliError,
     quarantine::format_remaining_quarantine,
+    terminal::Screen,
 };
 
 /// Returns the groups that have a machine. Clients without an agent are only seen in the locks.
@@ -151,7 +152,7 @@ pub async fn halt_lock_groups(
             );
         }
     }
-    output.print_change(changed, &text)
+    output.print_change(changed, &without_group_if_alone(&connection, text).await)
 }
 
 /// Lifts a halt of the group given with `--group`, of all groups of the `fleet`, or else of this machine's.
@@ -198,7 +199,7 @@ pub async fn resume_lock_groups(
     }
     output.print_change(
         changed.iter().any(|(_, before, after)| before.halts().ne(after.halts())),
-        &text,
+        &without_group_if_alone(&connection, text).await,
     )
 }
 
@@ -231,6 +232,15 @@ fn select_groups_to_resume(
         .into_iter()
         .partition(|lock| lifted.is_empty() || lock.halts().any(|halt| lifted.contains(halt)));
     Ok((changed.into_iter().map(|lock| lock.group).collect(), untouched))
+}
+
+/// Returns the lines of `text` as the administrator of a single machine should read them. Scripts get them as they are.
+async fn without_group_if_alone(connection: &LockConnection, text: String) -> String {
+    let is_for_person =
+        matches!(connection, LockConnection::Agent) && Screen::for_stdout().is_some();
+    let status = if is_for_person { fetch_local_agent_status().await.ok() } else { None };
+    let groups = status.filter(|doc| !shares_lock(doc)).map(|doc| doc.groups).unwrap_or_default();
+    groups.iter().fold(text, |text, group| text.replace(&format!("group {group}"), "this machine"))
 }
 
 /// Formats a halt as `by WHO: REASON`, with its expiry time if it has one.

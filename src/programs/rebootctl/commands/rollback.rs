@@ -76,7 +76,7 @@ async fn request_rollback(
     let when =
         if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
     let what = match preview.confirmed {
-        Some(_) => format!("the rollback is requested, and queues for a slot {when}"),
+        Some(_) => format!("the rollback is requested, and takes its turn {when}"),
         None => "the rollback has begun".to_owned(),
     };
     report_request(args.script, &what).await.map(Some)
