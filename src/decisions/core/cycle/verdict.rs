@@ -2,8 +2,8 @@
 //! sentence for administrators.
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 use lockkeeper_conditions::condition::Claim;
+use serde::{Deserialize, Serialize};
 
 use crate::reason::Reason;
 

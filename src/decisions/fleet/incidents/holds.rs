@@ -7,7 +7,7 @@ use lockkeeper_core::{
     text::{abbreviated_list, counted_with_verb, shell_quote},
 };
 
-use super::Incident;
+use super::incident::Incident;
 use crate::{
     overview::Fleet,
     problems::{NextStep, Problem, halt_problem, quarantine_problem},
