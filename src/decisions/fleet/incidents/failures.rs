@@ -13,8 +13,8 @@ use lockkeeper_core::{
 };
 
 use super::{
-    Incident,
     holds::{all_halts, is_deliberate, lift_step, of_groups, quarantine_effects, resume_step},
+    incident::Incident,
 };
 use crate::{
     outage::OutageKind,
@@ -96,13 +96,18 @@ fn find_failures<'a>(fleet: &'a Fleet, problems: &[Problem<'a>]) -> Vec<Failure<
         let name = halt.by.client().unwrap_or_default();
         let id = fleet.machines.iter().find(|(_, machine)| machine.record.name == name);
         let record = id.and_then(|(id, _)| by_id(id));
-        let is_cause = |entry: &&QuarantineEntry| {
+        let is_named = |entry: &QuarantineEntry| {
             let has_same_plan = entry
                 .plan
                 .as_ref()
                 .is_some_and(|plan| Some(plan.as_str()) == halt.release.as_deref());
-            (entry.by == name && (has_same_plan || entry.reason == halt.reason))
-                || record.is_some_and(|(_, machine)| machine.has_failed_with(entry))
+            entry.by == name && (has_same_plan || entry.reason == halt.reason)
+        };
+        // The machine may have failed again since.
+        let is_known = fleet.quarantine.entries.iter().any(is_named);
+        let is_cause = |entry: &&QuarantineEntry| {
+            is_named(entry)
+                || (!is_known && record.is_some_and(|(_, machine)| machine.has_failed_with(entry)))
         };
         let is_same = |failure: &Failure<'_>| {
             failure.entries.iter().any(&is_cause)
@@ -153,6 +158,17 @@ impl Culprit<'_> {
             None if read_failed_verdict(&machine.record.text).1 => WayOut::RollBack,
             None => WayOut::Repair,
         })
+    }
+
+    /// Returns the groups whose halt keeps it from beginning a rollback.
+    fn halted_groups<'f>(&self, fleet: &'f Fleet) -> Vec<&'f str> {
+        let waiting = self
+            .record
+            .filter(|(_, machine)| ["steady", "queued"].contains(&&*machine.record.phase));
+        let is_own =
+            |group: &&String| waiting.is_some_and(|(_, machine)| machine.groups().contains(group));
+        let halted = fleet.groups.iter().filter(|(_, view)| view.slots.halt.is_some());
+        halted.map(|(group, _)| group).filter(is_own).map(String::as_str).collect()
     }
 
     /// Returns why it is out of service, which may be more than its halt or entry says.
@@ -274,13 +290,17 @@ impl<'a> Failure<'a> {
             .filter(|other| other.way_out() == first.way_out())
             .map(|one| one.name)
             .collect();
-        let ends_halt = halted_groups.is_empty()
-            || first.record.is_some_and(|(_, machine)| {
-                machine.recovery().is_some_and(|own| own.ends_own_halt)
-            });
+        let obstacles = first.halted_groups(fleet);
+        let ends_own_halt = first
+            .record
+            .is_some_and(|(_, machine)| machine.recovery().is_some_and(|own| own.ends_own_halt));
+        let ends_halt = obstacles.is_empty() && (halted_groups.is_empty() || ends_own_halt);
         let run = |advice, command: &str| NextStep::run(fleet, &names, advice, command);
         let step = match first.way_out() {
             None => run("To see its next step", "rebootctl status"),
+            Some(WayOut::Itself) if !obstacles.is_empty() => {
+                resume_step(fleet, &obstacles, "To let its rollback begin")
+            }
             Some(WayOut::Itself) => {
                 let advice = format!("Wait for the result: {} is at work on it", first.name);
                 return (NextStep { advice, ..NextStep::default() }, true);

@@ -5,6 +5,8 @@ use lockkeeper_core::{
         recovery::{Recovery, WayOut},
         verdict::{Verdict, VerdictCode},
     },
+    lock::semaphore::GroupHalt,
+    packages::version::NamedVersion,
     quarantine::{
         QuarantineEntry,
         status::{QuarantineStatus, RetryOutlook},
@@ -92,6 +94,7 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
             (report.failed_since, report.recovery) =
                 (Some(wall(NOON)), recovery(way_out, ends_own_halt));
         });
+
         assert!(
             matches!(&told(&fleet)[..], [one] if one.starts_with(down) && one.ends_with(step)),
             "{:?}",
@@ -138,6 +141,37 @@ fn a_late_failure_on_two_machines_is_one_incident() {
             "nginx 2 failed on a, b; b is out of service. {step} b: rebootctl rollback --now"
         )]
     );
+}
+
+#[test]
+fn an_earlier_halt_keeps_its_cause_and_does_not_block_the_step_of_a_late_failure() {
+    let mut fleet = after_rollback();
+    let redis = QuarantineEntry::new(
+        vec![NamedVersion::new("redis", "7")],
+        None,
+        ("a", "redis is down"),
+        wall(0),
+    );
+    web_group(&mut fleet).slots.halt =
+        Some(GroupHalt { reason: redis.reason.clone(), ..halt("a", 0) });
+    fleet.quarantine.entries.insert(0, QuarantineEntry { node: Some("a".into()), ..redis });
+    for (way_out, step) in [
+        (WayOut::RollBack, "rebootctl rollback --now && rebootctl resume"),
+        (WayOut::Itself, "rebootctl resume --group=web"),
+    ] {
+        add_machine(&mut fleet, "a", |report| {
+            also(report, VerdictCode::FailedLater);
+            report.recovery = recovery(way_out, true);
+        });
+        std::sync::Arc::make_mut(&mut fleet.machines.get_mut("a").unwrap().record).phase =
+            "steady".into();
+        let told = told(&fleet);
+        assert!(told[0].starts_with("nginx 2") && told[0].ends_with(step), "{told:?}");
+        assert!(
+            told[1].starts_with("redis 7") && told[1].ends_with("resume --group=web"),
+            "{told:?}"
+        );
+    }
 }
 
 #[test]
