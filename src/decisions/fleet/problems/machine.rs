@@ -196,6 +196,10 @@ fn find_blocking_verdicts<'a>(
         let Delays { listed, message, trouble } = code.condition().level.delays();
         let (kind, severity) = match code.problem_kind() {
             ProblemKind::Down => return None,
+            // Its step would cancel the cycle.
+            _ if code == VerdictCode::RollbackRefused && machine.record.phase != "steady" => {
+                return None;
+            }
             // The fleet's lock shows a halt, except that of a machine with a lock of its own.
             _ if !has_lasted(listed) || (code == VerdictCode::Halted && !report.takes_no_slot) => {
                 return None;
