@@ -20,7 +20,10 @@ use lockkeeper_fleet::{
     record::HubContact,
     shared_settings::{SharedSetting, SharedSettings},
 };
-use lockkeeper_lock::fleetlock::{access::short_digest, wire::PublishNodeRecordRequest};
+use lockkeeper_lock::{
+    LockStoreError,
+    fleetlock::{access::short_digest, wire::PublishNodeRecordRequest},
+};
 
 use super::{frame::Frame, query::action_link, sessions::Login, viewer::FleetSnapshot};
 use crate::{handler::FleetLockRequestHandler, response::HubResponse};
@@ -45,6 +48,8 @@ pub(super) enum Change {
     Group(String, SemaphoreAdminOp),
     Quarantine(QuarantineChange),
     Setting(SharedSetting),
+    /// Has the setting as the page has read it, and what is left of it.
+    ShortenSetting(SharedSetting, SharedSetting),
     /// Has a node id.
     Forget(String),
 }
@@ -434,6 +439,20 @@ async fn apply(
         }
         Change::Setting(setting) => {
             return handler.read_or_change_settings(Some(setting), &login.caller).await.map(drop);
+        }
+        // Setting the rest would keep a freeze that is in effect.
+        Change::ShortenSetting(old, rest) => {
+            let shorten = |all: &mut SharedSettings| {
+                if all.values.contains(&old) && all.apply(&rest).is_ok() {
+                    return Ok(());
+                }
+                Err(LockStoreError::Unusable {
+                    message: "the setting has changed meanwhile".to_owned(),
+                })
+            };
+            let result = handler.store.update_value(shorten).await;
+            handler.settings.note_change();
+            return Ok(result.map(drop)?);
         }
         Change::Forget(id) => {
             let request = PublishNodeRecordRequest { id: id.clone(), record: None };

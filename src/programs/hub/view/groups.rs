@@ -119,13 +119,15 @@ impl<'a> Request<'a> {
             .into_iter()
             .find(|freeze| freeze.id == self.fields.get("id"));
         let Some(Freeze { text, rest, .. }) = found else { return Proposal::default() };
+        let old = self.settings.values.iter().find(|old| old.has_same_key(&rest));
+        let rest = SharedSetting { by: self.by.to_string(), at: self.now, ..rest };
         Proposal {
             label: "End",
             title: "End the freeze".to_owned(),
             explanation: "The machines take their turns again in their windows. Other freezes stay.",
             details: vec![text],
             notice: "The freeze has ended.",
-            changes: vec![Change::Setting(SharedSetting { by: self.by.to_string(), ..rest })],
+            changes: Vec::from_iter(old.map(|old| Change::ShortenSetting(old.clone(), rest))),
             ..Proposal::default()
         }
     }
