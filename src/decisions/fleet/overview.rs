@@ -107,6 +107,9 @@ impl Fleet {
     /// sends its own messages does not repeat theirs.
     #[must_use]
     pub fn with_only_own_failures(mut self) -> Self {
+        if self.is_standalone {
+            return self;
+        }
         let is_own = |name: &str| self.machines.values().any(|machine| machine.record.name == name);
         self.quarantine.entries.retain(|entry| is_own(&entry.by));
         for view in self.groups.values_mut() {

@@ -51,7 +51,9 @@ pub(super) async fn raise_alarms(
         lease.outbox.queue_incidents(&fleet, &incidents, std::slice::from_ref(&mail), now);
         let due: Vec<_> = lease.outbox.queued(&mail).cloned().collect();
         for message in due {
-            let text = format!("{}: {}", message.subject, message.lines.join(" "));
+            let sentences: Vec<_> =
+                message.lines.iter().map(|line| line.trim_end_matches('.')).collect();
+            let text = format!("{}: {}", message.subject, sentences.join(". "));
             if message.is_closing() {
                 info!("{text}");
             } else {

@@ -288,7 +288,7 @@ fn opening_notification(
             .chain(reason.log().map(|log| format!("Log: {log}")))
     };
     let reasons = incident.describe(10).into_iter().flat_map(lay_out);
-    let since = incident.since().map(|since| format!("Since {since}"));
+    let since = incident.since().map(|since| format!("Since {since:.0}"));
     let lines =
         reasons.chain(incident.effects.clone()).chain(since).chain([incident.step.to_string()]);
     let about =
