@@ -4,18 +4,22 @@
 use jiff::civil::Date;
 use lockkeeper_core::packages::origin::AptArchiveIdentity;
 
-use super::PackageSelectionRules;
+use super::{PackageSelectionRules, upgrade::ConfiguredArchive};
+
+/// The pin priority of an installed version that no archive has.
+const INSTALLED_PRIORITY: i32 = 100;
 
 impl PackageSelectionRules {
-    /// Says which source of fixes the `archives` lack, if any. `support` is distro-info's table of the
+    /// Says which source of fixes the `configured` archives lack, if any. `support` is distro-info's table of the
     /// distribution's releases, or empty.
     #[must_use]
     pub fn missing_security_source(
         &self,
-        archives: &[AptArchiveIdentity],
+        configured: &[ConfiguredArchive],
         support: &str,
         today: Date,
     ) -> Option<String> {
+        let archives: Vec<_> = configured.iter().map(|own| own.release.clone()).collect();
         let allowed: Vec<_> =
             archives.iter().filter(|own| self.allows_archive(own)).cloned().collect();
         // A mirror may have a name of its own.
@@ -40,14 +44,32 @@ impl PackageSelectionRules {
                 "{release} has had no security fixes since {end}: upgrade to a newer release"
             ));
         }
-        let remedy = if self.has_security_archive(archives) {
+        // apt takes nothing from an archive below that of the installed version.
+        let is_main = |own: &&ConfiguredArchive| {
+            own.release.codename == *release && !own.release.suite.contains('-')
+        };
+        let needed = configured
+            .iter()
+            .filter(is_main)
+            .map(|own| own.priority)
+            .min()
+            .unwrap_or(0)
+            .max(INSTALLED_PRIORITY);
+        let preferred = configured
+            .iter()
+            .filter(|own| own.priority >= needed && self.allows_archive(&own.release));
+        let remedy = if self
+            .has_security_archive(&preferred.map(|own| own.release.clone()).collect::<Vec<_>>())
+        {
+            return None;
+        } else if self.has_security_archive(&allowed) {
+            "it is pinned too low; see `apt-cache policy`"
+        } else if self.has_security_archive(&archives) {
             "allow it in packages.origins"
         } else {
-            "add it to apt's sources"
+            "add it to apt's sources, or correct its entry"
         };
-        (!self.has_security_archive(&allowed)).then(|| {
-            format!("this machine gets no fixes from the archive {release}-security: {remedy}")
-        })
+        Some(format!("this machine gets no fixes from the archive {release}-security: {remedy}"))
     }
 
     /// Returns the name of distro-info's table for this machine.

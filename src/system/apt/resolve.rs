@@ -67,8 +67,11 @@ async fn warn_of_missing_archives(
     is_idle: bool,
 ) -> Result<Option<Verdict>, AptError> {
     let archives = releases::query_configured_archives(layout).await?;
-    let archives: Vec<_> = archives.into_values().map(|own| own.release).collect();
-    if is_idle && !archives.is_empty() && !archives.iter().any(|own| rules.allows_archive(own)) {
+    let archives: Vec<_> = archives.into_values().collect();
+    if is_idle
+        && !archives.is_empty()
+        && !archives.iter().any(|own| rules.allows_archive(&own.release))
+    {
         let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
         return Ok(Some(Verdict::new(VerdictCode::UpdateWaits, text)));
     }

@@ -398,7 +398,7 @@ async fn a_machine_needs_the_security_archive_of_a_supported_release() {
             .map(|note| note.text.to_string())
             .collect::<String>()
     };
-    assert!(missing().await.ends_with("bookworm-security: add it to apt's sources"));
+    assert!(missing().await.contains("bookworm-security: add it to apt's sources"));
     let archive = |codename| {
         Archive::with_release_fields(
             &release_fields("Debian", codename),
@@ -407,9 +407,17 @@ async fn a_machine_needs_the_security_archive_of_a_supported_release() {
     };
     let (of_other_release, own) = (archive("bullseye-security"), archive("bookworm-security"));
     host.system.add_source("old", &of_other_release);
+    host.system
+        .write("etc/apt/sources.list.d/broken.list", "deb file:/nowhere bookworm-security main\n");
     assert!(missing().await.contains("bookworm-security"));
     host.system.add_source("security", &own);
     assert_eq!(missing().await, "");
+    for (priority, is_too_low) in [(-1, true), (50, true), (500, false)] {
+        let pin =
+            format!("Package: *\nPin: release n=bookworm-security\nPin-Priority: {priority}\n");
+        host.system.write("etc/apt/preferences.d/security", &pin);
+        assert_eq!(missing().await.contains("pinned too low"), is_too_low, "{priority}");
+    }
     for (end, expected) in [
         ("2999-01-01", ""),
         (

@@ -59,8 +59,7 @@ pub async fn check_for_package_updates(
     }
     let reboot = evidence::reboot_evidence(layout).await;
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();
-    // The archive that is missing may be a broken source.
-    notes.extend(warning.filter(|_| notes.is_empty()));
+    notes.extend(warning);
     Ok(UpdateCheckReport {
         plan,
         kept_back,
