@@ -329,5 +329,8 @@ fn earlier_denial_is_not_reported_for_another_quarantined_version() {
     let (ended, plan) = (CycleOutcome::RolledBack, Some(plan(1).id));
     state.last =
         Some(LastCycle { ended, at: wall(NIGHT - DAY), plan, accepted: None, rehearsal: false });
-    assert_eq!(explain_agent_state(&state, &policy("web-1"), at).verdict.code, "quarantined");
+    for is_quarantined in [false, true] {
+        state.denied.values_mut().for_each(|denied| denied.quarantined = is_quarantined);
+        assert_eq!(explain_agent_state(&state, &policy("web-1"), at).verdict.code, "quarantined");
+    }
 }

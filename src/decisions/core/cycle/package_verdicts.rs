@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     packages::{kept_back::KeepBackCode, plan::PlanId},
-    quarantine::retry::Retry,
+    quarantine::{QuarantineEntry, retry::Retry},
     reason::Reason,
 };
 
@@ -102,7 +102,15 @@ pub(super) fn denied_plan_verdict(state: &State) -> Option<Verdict> {
         |last: &&LastCycle| state.preparation.last_ok.is_none_or(|checked| checked <= last.at);
     let is_quarantined = |last: &&LastCycle| {
         let denied = last.plan.as_ref().and_then(|plan| state.denied.get(plan));
-        denied.is_some_and(|denied| denied.quarantined) && quarantined_verdict(state).is_some()
+        let is_awaited = |entry: &QuarantineEntry| {
+            let mut kept_back = state.preparation.kept_back.iter();
+            kept_back.any(|kept| kept.why.quarantine.as_ref() == Some(&entry.id))
+        };
+        let mut own = state
+            .quarantine
+            .entries()
+            .filter(|entry| entry.plan.is_none() || entry.plan == last.plan);
+        denied.is_some_and(|denied| denied.quarantined) && own.any(is_awaited)
     };
     let rolled_back = state.last.as_ref().filter(|last| is_unchecked(last) || is_quarantined(last));
     let plans =
@@ -122,6 +130,18 @@ pub(super) fn distribution_upgrade_verdict(state: &State) -> Option<Verdict> {
     let why = state.preparation.kept_back.iter().map(|kept| &kept.why);
     let why = why.into_iter().find(|why| why.code == KeepBackCode::NewRelease)?;
     Some(Verdict::new(VerdictCode::NewRelease, &why.text))
+}
+
+/// Reports an update that waits for its next attempt after a fault of the machine.
+pub(super) fn machine_fault_verdict(state: &State) -> Option<Verdict> {
+    let next = &state.next_attempt;
+    let is_waiting = next.faults > 0
+        && next.cleared.is_some()
+        && next.cleared == state.preparation.offered
+        && state.phase.job_holding_slot().is_none();
+    let text = "an update was rolled back for a fault of this machine, such as a full disk; `rebootctl log` has the error";
+    let since = state.last.as_ref().map(|last| last.at);
+    is_waiting.then(|| Verdict { since, ..Verdict::new(VerdictCode::UpdateWaits, text) })
 }
 
 /// Reports updates that are kept back for lack of disk space.
