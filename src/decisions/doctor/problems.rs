@@ -86,6 +86,10 @@ fn is_about(found: &DoctorFinding, problem: &Problem<'_>) -> bool {
                 })
         }
         ProblemKind::Down | ProblemKind::NotBack => found.code.starts_with("holder-") && names(),
+        ProblemKind::Blocked => {
+            problem.verdict == Some(VerdictCode::ConfigurationPending)
+                && found.code == FindingCode::ConfigurationBad.code()
+        }
         ProblemKind::NotReporting => found.code == "node-silent" && names(),
         _ => false,
     }
