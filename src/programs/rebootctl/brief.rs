@@ -10,7 +10,10 @@ use lockkeeper_fleet::{describe::count_packages, incidents::Incident};
 
 /// A reason is cut to this length, because other users may have written it into the lock.
 const MAX_REASON_BYTES: usize = 200;
-const MAX_LINE_BYTES: usize = 600;
+const MAX_PART_BYTES: usize = 600;
+
+/// The login message when there is no agent to ask.
+pub const AGENT_IS_MISSING: &str = "lockkeeper: Its agent does not answer, so nothing is updated. To start it, run: systemctl restart lockkeeperd\n";
 
 /// Returns the login message: one line about the first of the `incidents`, or else about what the `status`
 /// shows to be pending. It is empty if there is nothing to say.
@@ -26,7 +29,7 @@ pub fn login_message(
             reason.unwrap_or_default().trim_end_matches([':', ' ']),
             MAX_REASON_BYTES,
         );
-        format!("{}{reason}. {}", incident.headline, incident.step)
+        (format!("{}{reason}", incident.headline), format!(". {}", incident.step))
     };
     let (dormant, open): (Vec<_>, Vec<_>) =
         incidents.iter().partition(|incident| incident.is_dormant());
@@ -44,15 +47,18 @@ pub fn login_message(
         ),
         _ => (None, [None, None]),
     };
+    let without_step = |text| (text, String::new());
     let mut lines = open
         .into_iter()
         .map(tell)
-        .chain(under_way)
+        .chain(under_way.map(without_step))
         .chain(dormant.into_iter().map(tell))
-        .chain(pending.into_iter().flatten());
-    let Some(first) = lines.next() else { return String::new() };
+        .chain(pending.into_iter().flatten().map(without_step));
+    let Some((text, step)) = lines.next() else { return String::new() };
     let more = if lines.next().is_some() { " (`rebootctl status` has more)" } else { "" };
-    format!("lockkeeper: {}{more}\n", sanitize_and_truncate_line(&first, MAX_LINE_BYTES))
+    // The command comes last, so that it can be copied.
+    let [text, step] = [text, step].map(|part| sanitize_and_truncate_line(&part, MAX_PART_BYTES));
+    format!("lockkeeper: {text}{more}{step}\n")
 }
 
 fn pending_reboot(doc: &AgentStatusDoc, now: Timestamp) -> Option<String> {

@@ -50,7 +50,7 @@ def scenario(lab: Lab) -> None:
 
     node.run("systemctl", "stop", "lockkeeperd.service")
     began = time.monotonic()
-    assert at_login(node) == "", "nothing is said for an agent that does not run"
+    assert "nothing is updated" in at_login(node)
     assert time.monotonic() - began < 3
     node.run("systemctl", "start", "lockkeeperd.service")
 

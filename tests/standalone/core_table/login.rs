@@ -59,7 +59,7 @@ fn the_login_message_begins_with_what_has_stopped_the_updates() {
             edit(own);
         });
         assert!(message.starts_with(&format!("lockkeeper: {start}")), "{message}");
-        assert_eq!(message.ends_with("has more)\n"), !start.starts_with("a reboot"), "{message}");
+        assert_eq!(message.contains("has more). "), !start.starts_with("a reboot"), "{message}");
     }
     assert_eq!(message_after(|_| {}), "");
 }

@@ -59,7 +59,12 @@ pub(super) async fn fetch_last_update() -> Option<UpdateLogEntry> {
 
 /// Prints the login message. A lock store that does not answer must not delay a login, nor hide the rest.
 pub(super) async fn show_login_message() -> Result<u8, CliError> {
-    let record = agent_status_proxy().await?.own_record().await?.parse()?;
+    let read = async { Ok(agent_status_proxy().await?.own_record().await?.parse()?) };
+    let record = read.await.inspect_err(|error| {
+        if matches!(error, CliError::Agent(_)) {
+            let _ = print_text(brief::AGENT_IS_MISSING);
+        }
+    })?;
     let whole =
         async { fetch_own_machine(connection::fetch_local_agent_status().await.ok()?).await };
     let own = tokio::time::timeout(LOGIN_TIMEOUT, whole).await.ok().flatten();
