@@ -56,6 +56,21 @@ impl AuditEvent {
             if entry.reason == FLEET_LOCK_REASON { &Reason::default() } else { &entry.reason };
         Self { is_routine, ..Self::new(entry.at, &entry.by, what, reason) }
     }
+
+    /// The same for a single machine, whose administrator knows of no slots or groups.
+    #[must_use]
+    pub fn from_own_lock(entry: &LockHistoryEntry) -> Self {
+        use LockHistoryAction as Action;
+        let what = match entry.action {
+            Action::Locked => "began",
+            Action::Unlocked => "finished",
+            Action::LockedByHand => "locked this machine",
+            Action::UnlockedByForce => "unlocked this machine",
+            Action::Overdue => "took longer than expected",
+            _ => return Self::from_lock("updates", entry),
+        };
+        Self { what: what.to_owned(), ..Self::from_lock("", entry) }
+    }
 }
 
 /// Adds the changes of the quarantine to `events`, which are oldest first, and returns all, newest first.

@@ -43,6 +43,12 @@ pub enum LockConnection {
 }
 
 impl LockConnection {
+    /// Returns the status of this machine, if it is the target and has a lock of its own.
+    pub(super) async fn single_machine(&self) -> Option<AgentStatusDoc> {
+        let Self::Agent = self else { return None };
+        fetch_local_agent_status().await.ok().filter(|doc| !super::halt::shares_lock(doc))
+    }
+
     /// Uses etcd directly if `--endpoint` is given, and the local agent otherwise.
     pub fn from_target(target: &LockSelectorArgs) -> Self {
         if target.endpoint.is_empty() {

@@ -236,10 +236,8 @@ fn select_groups_to_resume(
 
 /// Returns the lines of `text` as the administrator of a single machine should read them. Scripts get them as they are.
 async fn without_group_if_alone(connection: &LockConnection, text: String) -> String {
-    let is_for_person =
-        matches!(connection, LockConnection::Agent) && Screen::for_stdout().is_some();
-    let status = if is_for_person { fetch_local_agent_status().await.ok() } else { None };
-    let groups = status.filter(|doc| !shares_lock(doc)).map(|doc| doc.groups).unwrap_or_default();
+    let status = connection.single_machine().await.filter(|_| Screen::for_stdout().is_some());
+    let groups = status.map(|doc| doc.groups).unwrap_or_default();
     groups.iter().fold(text, |text, group| text.replace(&format!("group {group}"), "this machine"))
 }
 

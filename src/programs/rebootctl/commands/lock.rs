@@ -381,8 +381,11 @@ pub async fn show_lock_history(
     print_implied_group_note(&target).await?;
     if let Some(mut screen) = output.screen() {
         let quarantine = connection.fetch_quarantine_if_quick().await;
-        let events =
-            entries.iter().map(|entry| AuditEvent::from_lock("the group", entry)).collect();
+        let events = if connection.single_machine().await.is_some() {
+            entries.iter().map(AuditEvent::from_own_lock).collect()
+        } else {
+            entries.iter().map(|entry| AuditEvent::from_lock("the group", entry)).collect()
+        };
         screen.history(&with_quarantine_changes(events, &quarantine.entries, &quarantine.lifted));
         return screen.print();
     }

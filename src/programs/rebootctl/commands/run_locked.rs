@@ -113,7 +113,7 @@ impl LockedCommandSession<'_> {
         while read_scheduled_shutdown_file()
             .is_some_and(|now| Some(now.as_str()) != scheduled_before)
         {
-            self.print_status_and_sleep("keeping the slot for the scheduled shutdown").await;
+            self.print_status_and_sleep("waiting for the scheduled shutdown").await;
         }
         let going_down =
             Systemd::new(self.bus.clone()).is_shutting_down().await.map_err(|error| {
@@ -121,11 +121,11 @@ impl LockedCommandSession<'_> {
                     "cannot tell whether the machine is going down: {}",
                     format_error_chain(&error)
                 ))
-                .with_note("it keeps the slot until it has rebooted, or until `rebootctl cancel`")
+                .with_note("it counts as out of service until it has rebooted, or until `rebootctl cancel`")
             })?;
         if going_down {
             self.progress.print_if_changed(
-                "the machine is going down, and keeps the slot until it is back and healthy",
+                "the machine is going down, and counts as out of service until it is back and healthy",
             );
             return Ok(());
         }
