@@ -110,6 +110,9 @@ async fn change_setting(
         .and_then(|old| old.toml.as_ref());
     let (key, scope) = (&change.key, change.scope());
     let mut text = match &change.toml {
+        Some(toml) if key == "window" && toml == "[]" => {
+            format!("{scope} has window = [] (any time)\n")
+        }
         Some(toml) => format!("{scope} has {key} = {toml}\n"),
         None => format!("{scope} has no {key} setting\n"),
     };

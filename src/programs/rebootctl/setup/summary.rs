@@ -47,7 +47,9 @@ pub(super) fn describe_messages(config: &LoadedConfig) -> String {
     let notify = &config.settings.notify;
     let mut receivers = notify.mail_to.clone();
     receivers.extend(notify.all_webhooks().next().map(|_| "webhook".to_owned()));
-    if receivers.is_empty() {
+    if receivers.is_empty() && config.settings.strategy == Strategy::FleetLock {
+        "those of the hub; if it sends none, alarms in the journal and to root".to_owned()
+    } else if receivers.is_empty() {
         "alarms in the journal, and to root if mail works".to_owned()
     } else {
         receivers.join(", ")
