@@ -18,6 +18,7 @@ SLOW_MODELS = (
     "core_model::scopes::",
     "core_model::kernel_scopes::",
     "core_model::quarantine_scopes::",
+    "core_model::surfaces::",
     "core_properties::",
     "lock_model::",
     "turn_model::",

@@ -1,6 +1,6 @@
 //! The liveness check: once faults stop, a fleet must finish its work and release all slots.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use crate::world::{Action, ModelResult, Violation, World, WorldConfig};
 
@@ -43,20 +43,33 @@ pub fn check_convergence(
     Err(Violation(format!("no convergence after {MAX_ROUNDS} rounds: {}", world.describe_phases())))
 }
 
-/// Runs fault-free rounds, without an admin, until the world stops changing.
-pub fn come_to_rest(mut world: World, setup: &WorldConfig) -> ModelResult<World> {
+/// Runs fault-free rounds, without an admin, until the world stops changing, and has it judged. `known` has the
+/// results by fingerprint.
+pub fn judge_at_rest<T: Copy>(
+    mut world: World,
+    setup: &WorldConfig,
+    known: &mut HashMap<u64, T>,
+    judge: impl Fn(&World) -> ModelResult<T>,
+) -> ModelResult<T> {
     world.fault_budget = 0;
-    for _ in 0..MAX_ROUNDS {
+    let mut trail = Vec::new();
+    let result = loop {
         let before = world.fingerprint();
-        run_round(&mut world, setup, false)?;
-        if world.fingerprint() == before {
-            run_round(&mut world, setup, true)?;
+        if let Some(result) = known.get(&before) {
+            break *result;
         }
-        if world.fingerprint() == before {
-            break;
+        trail.push(before);
+        for late in [false, true] {
+            if world.fingerprint() == before {
+                run_round(&mut world, setup, late)?;
+            }
         }
-    }
-    Ok(world)
+        if world.fingerprint() == before || trail.len() == MAX_ROUNDS {
+            break judge(&world)?;
+        }
+    };
+    known.extend(trail.into_iter().map(|fingerprint| (fingerprint, result)));
+    Ok(result)
 }
 
 /// Performs each fault-free action once. If `late` is set, effect outcomes arrive after every

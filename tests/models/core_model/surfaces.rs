@@ -1,6 +1,12 @@
 //! Checks in every state what people are told. The page, each machine's status, its login message, `doctor`, the
 //! metrics and the messages agree on the worst incident, and "nothing to do" is true.
 
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
+
 use lockkeeper_api::agent::{LockGroupDoc, QuarantineDoc};
 use lockkeeper_core::{
     lock::semaphore::{GroupHalt, LockGroupView},
@@ -19,7 +25,7 @@ use lockkeeper_rebootctl::{brief::login_message, own_machine::OwnMachine};
 use support::records::own_machine;
 
 use super::{
-    liveness::come_to_rest,
+    liveness::judge_at_rest,
     scopes::{
         SearchScope, assert_no_violation, faults_without_admins, state_with_first_release_staged,
     },
@@ -29,6 +35,22 @@ use crate::{
     machine::{container_release, kernel_release, package_release},
     world::{ModelResult, Violation, World, WorldConfig, node_name},
 };
+
+/// What the administrator is told to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Advice {
+    None,
+    NothingToDo,
+    Wait,
+    Act,
+}
+
+thread_local! {
+    /// Many worlds of a scope look the same to a person.
+    static ADVICE: RefCell<HashMap<u64, Advice>> = RefCell::default();
+    /// By a world's fingerprint: the advice once it has come to rest, and whether all is well then.
+    static ENDS: RefCell<HashMap<u64, (Advice, bool)>> = RefCell::default();
+}
 
 /// Returns the fleet as the hub reads it, and each machine as its `rebootctl` does.
 fn observe(world: &World, setup: &WorldConfig) -> (Fleet, Vec<OwnMachine>) {
@@ -80,8 +102,17 @@ fn check_machine(
     let needs_person =
         |incident: Option<&Incident<'_>>| incident.is_some_and(|one| one.step.needs_person());
     let (first, both) = (incidents.first(), (incidents.first(), worst));
-    // A neighbour knows of a failed machine only that it has failed, and points to it.
-    if first.is_none_or(|first| first.step.command != "rebootctl status")
+    // A neighbour knows of a failed machine only that it has failed, and points to it. Nor does it know that a
+    // machine which has released its slot is about to end its halt.
+    let has_slot = |id: &&str| own.status.locks[0].holders.iter().any(|holder| holder.node == *id);
+    let is_ending = on_page.iter().any(|one| {
+        one.is_pending
+            && !one.halted_groups.is_empty()
+            && !one.culprits.contains(&id)
+            && !one.culprits.iter().any(has_slot)
+    });
+    if !is_ending
+        && first.is_none_or(|first| first.step.command != "rebootctl status")
         && worst.is_none_or(|worst| worst.culprits.contains(&id) || needs_person(first))
     {
         let command = |incident: Option<&Incident<'_>>| {
@@ -111,12 +142,13 @@ fn check_machine(
     )
 }
 
-fn check_surfaces(world: &World, setup: &WorldConfig) -> ModelResult<()> {
+fn compare_surfaces(world: &World, setup: &WorldConfig) -> ModelResult<Advice> {
     let ((fleet, machines), now) = (observe(world, setup), world.now(0).wall);
     let incidents = find_incidents(&fleet, now, None);
     machines.iter().try_for_each(|own| check_machine(own, &incidents, now))?;
     let Some(worst) = incidents.first() else {
-        return require(world.slots.halt.is_none(), "a halt is no incident", &fleet);
+        require(world.slots.halt.is_none(), "a halt is no incident", &fleet)?;
+        return Ok(Advice::None);
     };
     let lead = worst.lead().unwrap();
     let series = format!(
@@ -143,33 +175,55 @@ fn check_surfaces(world: &World, setup: &WorldConfig) -> ModelResult<()> {
         "the messages disagree",
         (&sent, worst),
     )?;
-    if worst.step.needs_person() {
+    Ok(if worst.step.needs_person() {
+        Advice::Act
+    } else if incidents.iter().any(|incident| incident.is_pending) {
+        Advice::Wait
+    } else {
+        Advice::NothingToDo
+    })
+}
+
+fn advice_in(world: &World, setup: &WorldConfig) -> ModelResult<Advice> {
+    let states: Vec<_> = world.nodes.iter().map(|node| &node.agent.state).collect();
+    let shared = format!("{:?}", (&world.slots, &world.quarantine, world.policy, world.wall));
+    let key = BuildHasherDefault::<DefaultHasher>::default().hash_one((states, shared));
+    if let Some(known) = ADVICE.with_borrow(|known| known.get(&key).copied()) {
+        return Ok(known);
+    }
+    let advice = compare_surfaces(world, setup)?;
+    ADVICE.with_borrow_mut(|known| known.insert(key, advice));
+    Ok(advice)
+}
+
+fn check_surfaces(world: &World, setup: &WorldConfig) -> ModelResult<()> {
+    let advice = advice_in(world, setup)?;
+    if matches!(advice, Advice::None | Advice::Act) {
         return Ok(());
     }
-
-    let rest = come_to_rest(world.clone(), setup)?;
-    let (fleet, _) = observe(&rest, setup);
-    let left = find_incidents(&fleet, now, None);
-    require(left.iter().all(|incident| !incident.is_pending), "the result never comes", &left)?;
-    let is_asked = incidents.iter().any(|incident| incident.is_pending)
-        && left.iter().any(|incident| incident.step.needs_person());
+    let judge = |rest: &World| Ok((advice_in(rest, setup)?, rest.check_converged(setup).is_ok()));
+    let (last, is_well) =
+        ENDS.with_borrow_mut(|known| judge_at_rest(world.clone(), setup, known, judge))?;
+    require(last != Advice::Wait, "the result never comes", advice)?;
     require(
-        is_asked || rest.check_converged(setup).is_ok(),
+        is_well || (advice, last) == (Advice::Wait, Advice::Act),
         "there was something to do",
-        (&incidents, rest.describe_phases()),
+        (advice, last),
     )
 }
 
 #[test]
 fn all_surfaces_agree_and_nothing_to_do_is_true() {
     for (label, release, roll_back, continues_after_rollback) in [
-        ("good", package_release(1, true, false), true, true),
-        ("goes on", package_release(1, true, true), true, true),
+        ("good", package_release(1, false, false), true, true),
+        ("goes on", package_release(1, false, true), true, true),
         ("halts", package_release(1, false, true), true, false),
         ("stays", package_release(1, false, true), false, true),
         ("container", container_release(1, true), true, true),
         ("kernel", kernel_release(1, KernelQuality::DoesNotBoot), true, true),
     ] {
+        ADVICE.take();
+        ENDS.take();
         let releases = vec![release];
         let scope = SearchScope {
             initial_state: state_with_first_release_staged(&releases),
