@@ -33,8 +33,8 @@ class WebServers:
     def __init__(self, lab: Lab, interval: str = "") -> None:
         self.lab = lab
         self.packages = RealPackages(KIND, lab.say)
+        lab.repo.pose_as_debian(self.packages.suite)
         self.nodes = [lab.node(f"web-{number}", KIND, fresh=True) for number in (1, 2, 3)]
-        lab.repo.release |= {"Origin": "Debian", "Label": "Debian", "Codename": self.packages.suite}
         lab.repo.replace_all([])
         lab.repo.publish()
         for node in self.nodes:
@@ -207,7 +207,7 @@ class WebServers:
         assert source in entry["reason"], entry
 
         doctor = " ".join(other.rebootctl("doctor", check=False).stdout.split())
-        assert f"is quarantined by {first.name}" in doctor, doctor
+        assert f"quarantined by {first.name}" in doctor, doctor
         self.lab.say(other.rebootctl("quarantine").stdout.strip())
 
     def _fixed_version_reaches_all(self, name: str) -> None:

@@ -30,6 +30,7 @@ CONTROL = (
     "Package: {name}\nVersion: {version}\nArchitecture: all\nMaintainer: Lab <lab@example.com>\n"
     "Section: misc\nPriority: optional\nDescription: lab package: {what}\n"
 )
+UNUSED_ENTRY = CONTROL.format(name="lab-unused", version="1.0", what="never installed") + "Filename: pool/unused.deb\nSize: 1\n\n"
 SERVICE_UNIT = "[Unit]\nDescription={name}\nStartLimitIntervalSec=0\n[Service]\nExecStart={start}\n[Install]\nWantedBy=multi-user.target\n"
 # As debhelper writes it: a service that does not start does not fail the package.
 START_SERVICE = "systemctl daemon-reload\nsystemctl enable -q {name}.service\nsystemctl restart {name}.service || true\n"
@@ -76,6 +77,7 @@ class Repo:
         self._lock = threading.Lock()
         self._signer = "archive"
         self.release = {"Origin": "Lab", "Label": "Lab", "Suite": "lab", "Codename": "lab-security"}  # what it says of itself
+        self._security_suites: dict[str, dict[str, str]] = {}
         self.index_requests: list[str] = []  # addresses that fetched the index, in order
         (self._tree / "pool").mkdir(parents=True)
         self._gpg.mkdir(mode=0o700)
@@ -173,6 +175,13 @@ class Repo:
         with self._lock:
             packages = "".join(map(self.stanza, sorted((self._tree / "pool").glob("*.deb"))))
             self._suite("lab", packages, self.release, more)
+            for suite, says in self._security_suites.items():
+                self._suite(suite, UNUSED_ENTRY, says)
+
+    def pose_as_debian(self, codename: str) -> None:
+        """With a security archive that has no updates. Only nodes that are made afterwards know that one."""
+        self.release |= {"Origin": "Debian", "Label": "Debian", "Codename": codename}
+        self._security_suites["fixes"] = {**self.release, "Label": "Debian-Security", "Suite": "fixes", "Codename": f"{codename}-security"}
 
     def architectures(self) -> tuple[str, ...]:
         """The architectures that have an index."""
@@ -236,10 +245,11 @@ class Repo:
 
     def trust(self, node: Machine, name: str = "lab") -> None:
         """Makes this archive the only one a node knows under this name."""
+        suites = " ".join(["lab", *self._security_suites])
         node.write(f"/usr/share/keyrings/{name}.gpg", (self._dir / "archive.gpg").read_bytes())
         node.write(
             f"/etc/apt/sources.list.d/{name}.sources",
-            f"Types: deb\nURIs: {self._url}\nSuites: lab\nComponents: main\nSigned-By: /usr/share/keyrings/{name}.gpg\n",
+            f"Types: deb\nURIs: {self._url}\nSuites: {suites}\nComponents: main\nSigned-By: /usr/share/keyrings/{name}.gpg\n",
         )
 
     # ---- inner works ----

@@ -41,8 +41,8 @@ class Server:
         self.offered: dict[str, Deb] = {}
         self._last_cycle: dict | None = None
         self._log_offset = 0
+        lab.repo.pose_as_debian(self.packages.suite)
         self.node = lab.node(name, kind, fresh)
-        lab.repo.release |= {"Origin": "Debian", "Label": "Debian", "Codename": self.packages.suite}
         # The lab masks both. udev does not start in a container, but its postinst fails if the unit is masked.
         for unit in ("nginx.service", "systemd-udevd.service"):
             self.node.path(f"/etc/systemd/system/{unit}").unlink()

@@ -14,7 +14,7 @@ from scenarios.engine_faults_are_found import CANNOT_CREATE, START
 
 def scenario(lab: Lab) -> None:
     packages = RealPackages("docker-host", lab.say)
-    lab.repo.release |= {"Origin": "Debian", "Label": "Debian", "Codename": packages.suite}
+    lab.repo.pose_as_debian(packages.suite)
     node = lab.node("server", "docker-host")
     node.write(workloads.IMAGE, (lab.dir / "web.tar").read_bytes())
     node.write("/etc/lockkeeper/conf.d/50-short.toml", SHORT_TIMES)
@@ -40,7 +40,7 @@ def scenario(lab: Lab) -> None:
     login = node.rebootctl("status", "--brief", check=False).stdout
     assert "runc" in login, login
     doctor = node.rebootctl("doctor", check=False).stdout
-    assert "no messages are set up" in doctor and f"runc {bad.version} is quarantined" in doctor, doctor
+    assert "no messages are set up" in doctor and f"runc {bad.version}, quarantined by" in doctor, doctor
 
     boot = node.boot_id
     lab.repo.package("lab-kernel", "2.0", Kind.REBOOT)

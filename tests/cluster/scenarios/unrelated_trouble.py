@@ -26,7 +26,7 @@ UNITS = {
 class Server:
     def __init__(self, lab: Lab) -> None:
         self.lab, self.version = lab, 1
-        lab.repo.release |= {"Origin": "Debian", "Label": "Debian", "Codename": "bookworm"}
+        lab.repo.pose_as_debian("bookworm")
         [self.node] = lab.boot(["server"], members=0, with_workloads=False)
         self.node.write("/etc/lockkeeper/conf.d/50-short.toml", SHORT_TIMES)
         self.publish()
