@@ -137,7 +137,7 @@ async fn a_pipe_gets_the_plain_layout() {
 async fn colour_can_be_chosen_and_never_reaches_json() {
     let agent = RecordedAgent::start("broken", |text| text).await;
     let coloured = agent.in_terminal("", "status").await;
-    assert!(coloured.contains("\x1b[31m"), "{coloured}");
+    assert!(coloured.contains("\x1b[33m"), "{coloured}");
     assert_eq!(agent.in_terminal("", "status --color never").await, without_colour(&coloured));
     assert_eq!(agent.in_terminal("NO_COLOR=1", "--color always status").await, coloured);
     assert_eq!(agent.in_pipe("status --color always").await, coloured);

@@ -41,7 +41,7 @@ def scenario(lab: Lab) -> None:
         all_queue(lab, webs)
         assert "group default is halted" in typed(webs[0], "fleet", "The forecast")[0]
         [message] = until("db-1 is reported", lambda: inbox.messages("not-back"), 2 * EXPECTED)
-        assert message["subject"] == "Not back: db-1" and f"rebootctl unlock {lost.id}" in message["body"], message
+        assert message["subject"] == "Not back: db-1" and f"rebootctl forget {lost.id}" in message["body"], message
         assert 0 <= message["arrived"] - overdue < 60, message["arrived"] - overdue
         lab.say(f"reported {message['arrived'] - overdue:.0f} s after it was overdue")
         monitoring.dashboard_has_data(lab.net)
@@ -100,7 +100,7 @@ def one_machine_sends_for_itself(node: Node, inbox: Inbox) -> None:
     node.rebootctl("unlock")
     node.write("/root/hub.toml", 'notify.mail_to = "root"\n')
     node.enter("/usr/libexec/lockkeeper/lockkeeper-hub", "--config", "/root/hub.toml", "--notify-test")
-    node.write(CONFIG, 'strategy = "fleet-lock"\nfleet_lock.url = "http://127.0.0.1:3333"\nlock.group = "tools"\n')
+    node.write(CONFIG, 'strategy = "fleet-lock"\nfleet_lock.url = "http://127.0.0.1:3333"\nlock.group = "tools"\npackages.origins = "all"\n')
     node.enter("systemctl", "restart", "lockkeeperd")
     node.rebootctl("check")
 

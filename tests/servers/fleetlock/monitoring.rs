@@ -134,7 +134,8 @@ async fn the_page_the_ping_and_the_alert_rules_report_every_outage_and_overdue_s
             let headline = if title.starts_with("Down") {
                 "which is out of service</h2>".to_owned()
             } else {
-                format!("<h2>{title}: ")
+                // It may be told as a consequence of the machine's outage.
+                format!("{title}: m")
             };
             let says = [page.contains(&headline), ping_body.contains(title)];
             assert_eq!(says, [is_true; 2], "{title}: {machines:?}");
@@ -174,18 +175,19 @@ async fn a_refused_message_blocks_no_other_and_a_test_does_not_call_off_the_alar
     );
     let config = write_config(dir.path(), &settings);
     let _hub = start_hub(&config);
-    let refuse_long_text_about_a =
-        |body: &str| if body.contains("down/a") && !body.contains("shortened") { 400 } else { 200 };
+    let refuse_long_text_about_b =
+        |body: &str| if body.contains("down/b") && !body.contains("shortened") { 400 } else { 200 };
     let mut subjects = Vec::new();
     for attempt in 0..3 {
-        let (head, body) = receive_with_headers(&pager, refuse_long_text_about_a).await;
+        let (head, body) = receive_with_headers(&pager, refuse_long_text_about_b).await;
         assert!(head.contains("\r\nx-api-key: k:1"), "{head}");
         subjects.push(serde_json::from_str::<Value>(&body).unwrap()["subject"].clone());
         if attempt == 1 {
             assert!(receive(&ping, 200).await.0.contains("/fail"));
         }
     }
-    assert_eq!(subjects, ["a", "b", "a"].map(|name| format!("shop: Down after a failure: {name}")));
+    let subject = |name| format!("shop: An update failed on {name}, which is out of service");
+    assert_eq!(subjects, ["b", "a", "b"].map(subject));
 
     let mut test = Command::new(HUB_BINARY)
         .args(["--notify-test", "--config"])
