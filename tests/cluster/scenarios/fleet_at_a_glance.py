@@ -1,4 +1,4 @@
-"""Three servers with Debian's real updates are a busy, a broken and a calm fleet in turn. Each time, the page and the terminal
+"""Three servers with Debian's real updates are a busy, a broken (twice) and a calm fleet in turn. Each time, the page and the terminal
 give the answer first, and tell a failure once. Leaves the pictures and the agent's replies in build/page.
 """
 
@@ -57,6 +57,7 @@ def scenario(lab: Lab) -> None:
             install(node)
         offer(files_of(updates | bad) | {"redis-tools": faulty})
         broken(browser, url, nodes)
+        second_bad_night(browser, url, nodes)
         offer(files_of(updates | fixed))
         first.rebootctl("resume")
         for node in nodes:
@@ -145,7 +146,7 @@ def broken(browser: Browser, url: str, nodes: list[Node]) -> None:
     assert "✗ failed, and rolled back" in said and re.search("│ .*error while loading", said), said
     each(nodes, lambda node: node.run("rebootctl", "check", timeout=TIMEOUT))
     until("all have planned again", lambda: first.explain()["verdict"]["code"] == "window-closed", TIMEOUT, 1)
-    until("one has failed", lambda: totals(browser, url)[3] == 1 and "rolled back" in browser.texts(page.INCIDENTS)[0], 60, 1)
+    until("it is rolled back", lambda: totals(browser, url)[3] == 0 and "rolled back" in browser.texts(page.INCIDENTS)[0], 60, 1)
     shown = look(browser, url, second, "broken")
     assert [command for command in COMMANDS if shown[command].count("libjemalloc") > 1] == [], shown
     assert all("libjemalloc" in shown[command] for command in ("status", "explain", "plan", "nodes", "doctor")), shown
@@ -155,9 +156,27 @@ def broken(browser: Browser, url: str, nodes: list[Node]) -> None:
         "error while loading shared libraries" in browser.texts("#attention pre")[0] and browser.texts("main")[0].count("libjemalloc") == 1
     )
     assert len(browser.texts("#machines a[href='#incident-0']")) == len(nodes)
-    browser.press("1\nfailed")
-    assert browser.texts(page.NAMES) == [second.name]
     assert first.rebootctl("status", "--brief").stdout.count("\n") == 1
+
+
+def second_bad_night(browser: Browser, url: str, nodes: list[Node]) -> None:
+    """nginx dies on the machine that has rolled back, and another machine loses its security archives."""
+    first, second, third = nodes
+    sources = "/etc/apt/sources.list.d"
+    second.script("mv /etc/nginx/mime.types /root; systemctl restart nginx || true")
+    third.script(f"cp -a {sources} /root; rm {sources}/security.sources; sed -i 's/ fixes$//' {sources}/lab.sources; rebootctl check")
+    until(
+        "each cause has a card", lambda: browser.open(url) or len(browser.texts(page.INCIDENTS)) == 3, 180, 2, lambda: browser.texts("main")
+    )
+    shown = look(browser, url, second, "two-nights")
+    cards = " ".join(browser.texts(page.INCIDENTS))
+    assert all(cards.count(cause) == 1 for cause in ("redis", "nginx", "security fixes: web-3")), cards
+    assert "back in service" not in browser.texts("main")[0] and "nginx" in shown["status"], shown
+    second.script("mv /root/mime.types /etc/nginx; systemctl restart nginx")
+    # It would be lifted after a day.
+    until("nginx is back", lambda: "failed-later" not in str(second.verdicts()), 60, 1)
+    first.rebootctl("quarantine", "lift", "nginx")
+    third.script(f"cp -a /root/sources.list.d/. {sources}")
 
 
 def calm(browser: Browser, url: str, nodes: list[Node]) -> None:

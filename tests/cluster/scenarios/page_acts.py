@@ -1,6 +1,6 @@
-"""An administrator halts, resumes, quarantines, lifts, installs, reboots, rolls back, freezes and forgets on the hub's page, in Chromium and
-without JavaScript. The history has each action under their name. A viewer and forged requests change nothing, and text from
-machines stays text in every view.
+"""An administrator halts, resumes, quarantines, lifts, installs, reboots, rolls back, freezes and forgets on the hub's page, in
+Chromium and without JavaScript. The history has each action under their name. A viewer and forged requests change nothing,
+and text from machines stays text in every view.
 """
 
 import hashlib
