@@ -106,8 +106,8 @@ verdict_codes! {
         run("To dismiss this", "rebootctl cancel");
     /// An update needs you, and the text says why: it [converts data](data.md), a hook or dpkg has
     /// refused it, [container images](container-images.md) or [snaps](snaps.md) cannot be
-    /// installed, `packages.origins` matches no archive, no [canary](canaries.md) has the package, a
-    /// service is starting without a time limit, or the version failed here before lockkeeper 0.3.
+    /// installed, no [canary](canaries.md) has the package, a service is starting without a time
+    /// limit, or the version failed here before lockkeeper 0.3.
     UpdateWaits = "update-waits", Stuck, "an update needs you";
     /// The agent cannot write its state. The machine stays as it is, and nothing begins until there
     /// is space.

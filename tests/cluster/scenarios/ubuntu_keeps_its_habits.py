@@ -88,6 +88,7 @@ def install_without_reboot(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     configure(node, 'packages.origins = ["o=Nobody"]\n')
     doctor = node.rebootctl("doctor", check=False)
     assert doctor.returncode == 6 and "matches none of this machine's archives" in doctor.stdout, doctor
+    assert "no-security-source" in [verdict["code"] for verdict in node.verdicts()], node.explain()
 
 
 def livepatch(lab: Lab, node: Node) -> None:
