@@ -117,6 +117,8 @@ def rollback_is_tried_again(lab: Lab, node: Node) -> None:
 
 
 def repair_hangs(lab: Lab, node: Node) -> None:
+    # The check after the last cycle must not find the broken package: it would plan a cycle for the repair.
+    until("the machine has checked", lambda: node.rebootctl("check", check=False).returncode == 0, 30, 0.5, node.explain)
     lab.repo.custom("lab-other", "1.0", postinst=f"{HANG}\nexit 1")
     lab.publish()
     node.script("apt-get -qq update; ! apt-get -qqy install lab-other; touch /run/lab-hang")
