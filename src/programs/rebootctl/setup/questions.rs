@@ -72,7 +72,7 @@ pub(super) fn ask_for_options(
     )?;
     dialog.ask(
         "Where should messages go (a mail address, or a webhook's URL)?",
-        &describe_messages(&config),
+        describe_messages(&config).as_deref().unwrap_or("none"),
         store_receiver,
     )?;
     if dialog.options.webhook.is_some() {

@@ -43,17 +43,12 @@ pub(super) fn describe_updates(config: &LoadedConfig) -> String {
     plain_value(config, "packages.origins").unwrap_or_default()
 }
 
-pub(super) fn describe_messages(config: &LoadedConfig) -> String {
+/// Returns `None` if no messages are set up.
+pub(super) fn describe_messages(config: &LoadedConfig) -> Option<String> {
     let notify = &config.settings.notify;
     let mut receivers = notify.mail_to.clone();
     receivers.extend(notify.all_webhooks().next().map(|_| "webhook".to_owned()));
-    if receivers.is_empty() && config.settings.strategy == Strategy::FleetLock {
-        "those of the hub; if it sends none, alarms in the journal and to root".to_owned()
-    } else if receivers.is_empty() {
-        "alarms in the journal, and to root if mail works".to_owned()
-    } else {
-        receivers.join(", ")
-    }
+    (!receivers.is_empty()).then(|| receivers.join(", "))
 }
 
 pub(super) fn describe_settings(config: &LoadedConfig) -> String {
@@ -73,11 +68,17 @@ pub(super) fn describe_settings(config: &LoadedConfig) -> String {
         RebootTimes::Manual => "never by itself: run `rebootctl reboot` when one is pending (`--reboot sun` schedules them)".to_owned(),
         RebootTimes::Calendar(_) => format!("{}, if an update needs it", describe_reboot_times(config)),
     };
+    let alarms = match settings.strategy {
+        Strategy::FleetLock => {
+            "those of the hub; if it sends none, alarms in the journal and to root"
+        }
+        _ => "alarms in the journal, and to root if mail works",
+    };
     format!(
         "This machine {behaviour}.\n  updates:  {}\n  window:   {}\n  reboots:  {reboots}\n  messages: {}\n",
         describe_updates(config),
         describe_windows(config),
-        describe_messages(config)
+        describe_messages(config).as_deref().unwrap_or(alarms)
     )
 }
 
