@@ -24,6 +24,7 @@ use lockkeeper_lock::etcd::EtcdConnectionSettings;
 use super::{
     connection::{
         DEFAULT_LOCK_GROUP, LockConnection, fetch_local_agent_status, format_etcd_options,
+        shares_lock,
     },
     lock::{admin_identity, build_admin_lock_change},
 };
@@ -291,10 +292,6 @@ async fn lock_group_for_endpoint(
         "no machine at this endpoint is in group {DEFAULT_LOCK_GROUP:?}; select a group: --group {}",
         sanitize_to_one_line(&known.join(", or --group "))
     )))
-}
-
-pub(super) fn shares_lock(doc: &AgentStatusDoc) -> bool {
-    !["off", "reboot"].contains(&doc.strategy.as_str())
 }
 
 /// Checks that a change made through the local agent reaches other machines. If it would not, fails

@@ -6,8 +6,8 @@ use std::io::{self, IsTerminal as _, Write as _};
 use lockkeeper_api::rollback::RollbackPreview;
 
 use super::{
+    connection::shares_lock,
     connection::{LockConnection, agent_control_proxy, fetch_local_agent_status},
-    halt::shares_lock,
     quarantine,
     request::{RequestReport, report_request},
 };
