@@ -39,7 +39,7 @@ fn the_login_message_begins_with_what_has_stopped_the_updates() {
         (|own| add(own, VerdictCode::CheckFailed, 1), "a reboot is pending"),
         (
             |own| add(own, VerdictCode::CheckFailed, 25),
-            "The check for updates fails: web-1: it is so. Repair that",
+            "The check for updates fails: web-1: it is so (",
         ),
         (
             |own| own.status.locks[0].halt = Some(halt("an admin on b", NOON)),

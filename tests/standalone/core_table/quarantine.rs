@@ -324,7 +324,11 @@ fn wait_for_a_quarantined_version_counts_from_its_failure() {
 #[test]
 fn earlier_denial_is_not_reported_for_another_quarantined_version() {
     let at = now(NIGHT, 0);
-    let mut state = waiting_state(at);
+    let mut quarantine = of_plan(0);
+    quarantine.entries[0].plan = Some(plan(0).id);
+    let mut state =
+        step(&waiting_state(at), &policy("web-1"), at, Event::QuarantineRead(quarantine)).state;
+    state.preparation.task = PreparationTask::Idle;
     state.denied = denied_plans(plan(1).id);
     let (ended, plan) = (CycleOutcome::RolledBack, Some(plan(1).id));
     state.last =

@@ -427,8 +427,9 @@ pub(super) fn doctor_findings(
     add_machine(&mut fleet, "a", |report| {
         (report.last_check, report.other_verdicts) = (Some(at.wall), verdicts.clone());
     });
+    let record = Arc::make_mut(&mut fleet.machines.get_mut("a").unwrap().record);
+    record.phase = "steady".into();
     if let Some(failed) = verdicts.iter().find(|verdict| verdict.has_code(VerdictCode::Failed)) {
-        let record = Arc::make_mut(&mut fleet.machines.get_mut("a").unwrap().record);
         (record.phase, record.text) = ("failed".to_owned(), failed.text.clone());
     }
     let machine = healthy_machine(DoctorAgentFacts { verdicts, ..DoctorAgentFacts::default() });
