@@ -73,7 +73,7 @@ async fn warn_of_missing_archives(
         && !archives.iter().any(|own| rules.allows_archive(&own.release))
     {
         let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
-        return Ok(Some(Verdict::new(VerdictCode::NoSecuritySource, text)));
+        return Ok(Some(Verdict::new(VerdictCode::UpdateWaits, text)));
     }
     let table = layout.path_under_root("usr/share/distro-info").join(rules.support_table_name());
     let (support, today) = (

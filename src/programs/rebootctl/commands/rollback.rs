@@ -6,8 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use lockkeeper_api::rollback::RollbackPreview;
 
 use super::{
-    connection::shares_lock,
-    connection::{LockConnection, agent_control_proxy, fetch_local_agent_status},
+    connection::{LockConnection, agent_control_proxy, fetch_local_agent_status, shares_lock},
     quarantine,
     request::{RequestReport, report_request},
 };
