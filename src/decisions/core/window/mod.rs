@@ -26,7 +26,7 @@ pub use self::{
         MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow, MonthlyWeekday,
         SCHEDULE_SEARCH_HORIZON,
     },
-    openings::{MaintenanceOpening, ScheduleOpeningsIter},
+    openings::MaintenanceOpening,
 };
 
 /// The times at which this node may be taken down. Without any windows, every time outside a freeze
@@ -135,12 +135,12 @@ impl MaintenanceSchedule {
 
     /// Returns the periods in which maintenance is allowed, starting with the one that contains
     /// `now`, if any. Overlapping and adjoining windows are merged, and freezes are cut out.
-    #[must_use]
-    pub fn openings(&self, now: Timestamp) -> ScheduleOpeningsIter<'_> {
+    pub fn openings(&self, now: Timestamp) -> impl Iterator<Item = MaintenanceOpening> {
         let view = ScheduleSearch::new(&self.windows, &self.freezes, now);
         let current =
             if view.freeze_reason(now).is_none() { view.opening_containing(now) } else { None };
-        ScheduleOpeningsIter::new(view, current, now)
+        let first = current.or_else(|| view.opening_from(now));
+        std::iter::successors(first, move |span| view.opening_from(span.closes?))
     }
 
     /// Returns the start and the exclusive end of each freeze.

@@ -158,34 +158,3 @@ impl<'a> ScheduleSearch<'a> {
             .filter(move |(frozen, _)| frozen.opens <= instant && instant < frozen.closes)
     }
 }
-
-/// An iterator over a schedule's openings, returned by [`super::MaintenanceSchedule::openings`].
-pub struct ScheduleOpeningsIter<'a> {
-    view: ScheduleSearch<'a>,
-    current: Option<MaintenanceOpening>,
-    from: Option<Timestamp>,
-}
-
-impl<'a> ScheduleOpeningsIter<'a> {
-    pub(super) fn new(
-        view: ScheduleSearch<'a>,
-        current: Option<MaintenanceOpening>,
-        now: Timestamp,
-    ) -> Self {
-        let from = current.map_or(Some(now), |span| span.closes);
-        Self { view, current, from }
-    }
-}
-
-impl Iterator for ScheduleOpeningsIter<'_> {
-    type Item = MaintenanceOpening;
-
-    fn next(&mut self) -> Option<MaintenanceOpening> {
-        if let Some(span) = self.current.take() {
-            return Some(span);
-        }
-        let span = self.view.opening_from(self.from?)?;
-        self.from = span.closes;
-        Some(span)
-    }
-}
