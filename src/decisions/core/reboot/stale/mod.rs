@@ -249,80 +249,52 @@ pub fn choose_stale_unit_action(
     rules: &StaleRestartRules,
     restarted: &[String],
 ) -> (StaleUnitAction, String) {
-    let (action, why) = match stale_unit_action_in_auto_mode(name, facts, rules, restarted) {
-        Ok(action) => (action, String::new()),
-        Err((action, why)) => (action, why.to_owned()),
-    };
+    let (action, why) = stale_unit_action_in_auto_mode(name, facts, rules, restarted);
     if rules.mode != StaleRestartMode::Auto && action != StaleUnitAction::Leave {
         return (StaleUnitAction::Leave, format!("services.restart is \"{}\"", rules.mode.name()));
     }
-    (action, why)
+    (action, why.to_owned())
 }
 
-/// Chooses a unit's action as if `services.restart` were "auto". Returns `Ok` for an ordinary
-/// restart or re-execution, and `Err` with the action and its reason for an exception.
+/// Chooses a unit's action as if `services.restart` were "auto". The reason is empty for an
+/// ordinary restart or re-execution.
 fn stale_unit_action_in_auto_mode(
     name: &str,
     facts: Option<&ServiceRestartFacts>,
     rules: &StaleRestartRules,
     restarted: &[String],
-) -> Result<StaleUnitAction, (StaleUnitAction, &'static str)> {
+) -> (StaleUnitAction, &'static str) {
+    use StaleUnitAction::{Leave, Reboot, Reexecute, Restart};
     let already_restarted = restarted.iter().any(|unit| unit == name);
     if name == SYSTEMD_MANAGER_UNIT {
         let why = "systemd still uses replaced files after re-executing itself";
-        return if already_restarted {
-            Err((StaleUnitAction::Reboot, why))
-        } else {
-            Ok(StaleUnitAction::Reexecute)
-        };
+        return if already_restarted { (Reboot, why) } else { (Reexecute, "") };
     }
     if matches_any_glob(&rules.never, name) {
-        return Err((StaleUnitAction::Leave, "it is listed in services.never"));
+        return (Leave, "it is listed in services.never");
     }
     if matches_any_glob(&rules.ignore, name) {
-        return Err((StaleUnitAction::Leave, "it is listed in workloads.ignore"));
+        return (Leave, "it is listed in workloads.ignore");
     }
     if matches_any_glob(&rules.by_reboot, name) {
-        return Err((StaleUnitAction::Reboot, "it is listed in services.by_reboot"));
+        return (Reboot, "it is listed in services.by_reboot");
     }
-    special_units::check_builtin_restart_exceptions(name)?;
-    let Some(facts) = facts else {
-        return Err((StaleUnitAction::Leave, "systemd does not know it"));
-    };
-    check_service_restartable(facts)?;
-    let why = "it still uses replaced files after a restart";
-    if already_restarted {
-        Err((StaleUnitAction::Leave, why))
-    } else {
-        Ok(StaleUnitAction::Restart)
+    if let Some(exception) = special_units::find_builtin_restart_exception(name) {
+        return exception;
     }
-}
-
-fn check_service_restartable(
-    facts: &ServiceRestartFacts,
-) -> Result<(), (StaleUnitAction, &'static str)> {
-    match facts.load_state.as_str() {
-        "loaded" => {}
-        "not-found" => return Err((StaleUnitAction::Leave, "its unit file is gone")),
-        _ => return Err((StaleUnitAction::Leave, "its unit file cannot be loaded")),
-    }
-    if facts.service_type == "oneshot" {
-        return Err((StaleUnitAction::Leave, "it exits by itself"));
-    }
+    let Some(facts) = facts else { return (Leave, "systemd does not know it") };
     match facts.obstacle {
-        None => Ok(()),
-        Some(ServiceRestartObstacle::Transient) => {
-            Err((StaleUnitAction::Leave, "it is a transient unit"))
-        }
-        Some(ServiceRestartObstacle::TimerJob) => {
-            Err((StaleUnitAction::Leave, "it is a timer's job"))
-        }
-        Some(ServiceRestartObstacle::PerConnection) => {
-            Err((StaleUnitAction::Leave, "it serves a single connection"))
-        }
+        _ if facts.load_state == "not-found" => (Leave, "its unit file is gone"),
+        _ if facts.load_state != "loaded" => (Leave, "its unit file cannot be loaded"),
+        _ if facts.service_type == "oneshot" => (Leave, "it exits by itself"),
+        Some(ServiceRestartObstacle::Transient) => (Leave, "it is a transient unit"),
+        Some(ServiceRestartObstacle::TimerJob) => (Leave, "it is a timer's job"),
+        Some(ServiceRestartObstacle::PerConnection) => (Leave, "it serves a single connection"),
         Some(ServiceRestartObstacle::RefusesManualRestart) => {
-            Err((StaleUnitAction::Reboot, "it refuses manual restarts"))
+            (Reboot, "it refuses manual restarts")
         }
+        None if already_restarted => (Leave, "it still uses replaced files after a restart"),
+        None => (Restart, ""),
     }
 }
 

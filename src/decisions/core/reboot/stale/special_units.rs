@@ -107,20 +107,16 @@ const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 4] = [
     ("systemd cannot restart it", &["*.scope", "*.slice", "*.mount", "*.swap", "*.socket"]),
 ];
 
-/// Returns `Ok` for an ordinary unit, or the action and its reason if the unit is on one of the
-/// built-in lists.
-pub(super) fn check_builtin_restart_exceptions(
+/// Returns the action and its reason if the unit is on one of the built-in lists.
+pub(super) fn find_builtin_restart_exception(
     name: &str,
-) -> Result<(), (StaleUnitAction, &'static str)> {
+) -> Option<(StaleUnitAction, &'static str)> {
     let find = |(_, globs): &&(&str, &[&str])| globs.iter().any(|glob| matches_glob(glob, name));
     if GUEST_AGENT_UNITS.contains(&name) {
-        return Ok(());
+        return None;
     }
     if let Some((why, _)) = UNITS_NEEDING_REBOOT.iter().find(find) {
-        return Err((StaleUnitAction::Reboot, why));
+        return Some((StaleUnitAction::Reboot, *why));
     }
-    if let Some((why, _)) = UNITS_NEVER_RESTARTED.iter().find(find) {
-        return Err((StaleUnitAction::Leave, why));
-    }
-    Ok(())
+    UNITS_NEVER_RESTARTED.iter().find(find).map(|(why, _)| (StaleUnitAction::Leave, *why))
 }
