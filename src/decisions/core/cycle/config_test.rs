@@ -35,8 +35,7 @@ impl ConfigTestScope {
     #[must_use]
     pub fn for_current_job(state: &State) -> Self {
         let Some(job) = state.phase.job() else { return Self::Exempt };
-        let staged = state.staged.as_ref().map(|staged| &staged.plan);
-        let plan = staged.filter(|plan| job.plan.as_ref() == Some(&plan.id));
+        let plan = state.staged_plan_of(job);
         // A package repair is useful even if the reboot after it is refused.
         let reboot_due = matches!(state.phase, Phase::Rebooting { .. })
             || (deferral::pending_reboot_reasons(state).is_some()

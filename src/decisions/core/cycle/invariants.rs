@@ -122,14 +122,15 @@ pub(crate) fn only_boot_id_proves_reboot(before: &State, after: &State) -> Invar
     Ok(())
 }
 
+fn issues_reboot(step: &Step) -> bool {
+    let mut effects = step.effects.iter();
+    effects.any(|(_, effect)| matches!(effect, Effect::Reboot(_) | Effect::ApplyAtBoot { .. }))
+}
+
 /// Checks that no reboot is issued outside a maintenance window, unless an administrator asked to
 /// ignore the windows or a kernel has failed its trial.
 pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -> InvariantResult {
-    let issues_reboot = step
-        .effects
-        .iter()
-        .any(|(_, effect)| matches!(effect, Effect::Reboot(_) | Effect::ApplyAtBoot { .. }));
-    let Some(job) = step.state.phase.job_holding_slot().filter(|_| issues_reboot) else {
+    let Some(job) = step.state.phase.job_holding_slot().filter(|_| issues_reboot(step)) else {
         return Ok(());
     };
     let is_first_request = matches!(step.state.phase, Phase::Rebooting { requests: 1, .. });
@@ -146,12 +147,8 @@ pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -
 /// is exempt.
 pub(crate) fn reboots_are_rate_limited(step: &Step, now: Now) -> InvariantResult {
     let Phase::Rebooting { job, requests: 1, .. } = &step.state.phase else { return Ok(()) };
-    let issues_reboot = step
-        .effects
-        .iter()
-        .any(|(_, effect)| matches!(effect, Effect::Reboot(_) | Effect::ApplyAtBoot { .. }));
     match gate::check_reboot_rate_limit(&step.state, now, job) {
-        Err(verdict) if issues_reboot => {
+        Err(verdict) if issues_reboot(step) => {
             invariant_violation_error("reboots have a limit", verdict.text)
         }
         Ok(()) | Err(_) => Ok(()),

@@ -101,15 +101,7 @@ impl SemaphoreChange {
     pub fn halt_duration_secs(&self) -> Option<u64> {
         match &self.op {
             SemaphoreAdminOp::Halt { for_secs, .. } => *for_secs,
-            SemaphoreAdminOp::SetMax(_)
-            | SemaphoreAdminOp::Lock(_)
-            | SemaphoreAdminOp::Restore(_)
-            | SemaphoreAdminOp::Unlock(_)
-            | SemaphoreAdminOp::Resume
-            | SemaphoreAdminOp::EndHalt(_)
-            | SemaphoreAdminOp::Order(_)
-            | SemaphoreAdminOp::WithdrawOrder { .. }
-            | SemaphoreAdminOp::MarkOverdue { .. } => None,
+            _ => None,
         }
     }
 
@@ -155,14 +147,7 @@ impl SemaphoreChange {
         let release = match &self.op {
             SemaphoreAdminOp::Halt { halt, .. } => halt.release.clone(),
             SemaphoreAdminOp::Lock(holder) => holder.release.clone(),
-            SemaphoreAdminOp::SetMax(_)
-            | SemaphoreAdminOp::Restore(_)
-            | SemaphoreAdminOp::Unlock(_)
-            | SemaphoreAdminOp::Resume
-            | SemaphoreAdminOp::EndHalt(_)
-            | SemaphoreAdminOp::Order(_)
-            | SemaphoreAdminOp::WithdrawOrder { .. }
-            | SemaphoreAdminOp::MarkOverdue { .. } => None,
+            _ => None,
         };
         let (by, reason) = (self.by.to_string(), self.reason.clone());
         LockHistoryEntry { at, action, node, name, by, reason, release }

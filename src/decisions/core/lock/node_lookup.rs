@@ -31,31 +31,22 @@ pub fn resolve_node_id(
     if let Some(node) = known.iter().find(|node| node.id == query || node.id == lower) {
         return Ok(Some(node.id.clone()));
     }
-    let single_match = |matches: Vec<&NodeLookupCandidate>| match matches.as_slice() {
-        [] => Ok(None),
-        [node] => Ok(Some(node.id.clone())),
-        _ => Err(AmbiguousNode {
-            word: query.to_owned(),
-            nodes: matches.into_iter().cloned().collect(),
-        }),
+    let single_match = |is_match: &dyn Fn(&NodeLookupCandidate) -> bool| {
+        let mut nodes: Vec<_> = known.iter().filter(|node| is_match(node)).cloned().collect();
+        nodes.sort();
+        nodes.dedup();
+        if nodes.len() > 1 {
+            return Err(AmbiguousNode { word: query.to_owned(), nodes });
+        }
+        Ok(nodes.pop().map(|node| node.id))
     };
-    let mut named: Vec<&NodeLookupCandidate> =
-        known.iter().filter(|node| node.name == query).collect();
-    named.sort();
-    named.dedup();
-    if let Some(id) = single_match(named)? {
+    if let Some(id) = single_match(&|node| node.name == query)? {
         return Ok(Some(id));
     }
     if let Some(id) = id_from_machine_id.filter(|id| known.iter().any(|node| node.id == *id)) {
         return Ok(Some(id));
     }
-    let has_prefix = |node: &&NodeLookupCandidate| {
-        query.len() >= MIN_NODE_ID_PREFIX_LEN && node.id.starts_with(&lower)
-    };
-    let mut prefix_matches: Vec<&NodeLookupCandidate> = known.iter().filter(has_prefix).collect();
-    prefix_matches.sort();
-    prefix_matches.dedup();
-    single_match(prefix_matches)
+    single_match(&|node| query.len() >= MIN_NODE_ID_PREFIX_LEN && node.id.starts_with(&lower))
 }
 
 /// Formats nodes as a comma-separated list of `name (id)`.

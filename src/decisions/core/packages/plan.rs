@@ -38,11 +38,7 @@ impl PlanId {
 
     pub(crate) fn from_lines(mut lines: Vec<String>) -> Self {
         lines.sort();
-        let mut hash = Sha256::new();
-        for line in &lines {
-            hash.update(line.as_bytes());
-        }
-        Self(encode_hex(&hash.finalize()))
+        Self(encode_hex(&Sha256::digest(lines.concat())))
     }
 
     /// Computes the id of a plan that installs a system image.
@@ -387,10 +383,8 @@ impl Plan {
             "raspi-firmware",
             "s390-tools",
         ];
-        let names = self.packages.iter().map(|package| package.name.as_str());
-        names
-            .into_iter()
-            .find(|name| BOOT_LOADER_PACKAGES.iter().any(|loader| name.starts_with(loader)))
+        let mut names = self.packages.iter().map(|package| package.name.as_str());
+        names.find(|name| BOOT_LOADER_PACKAGES.iter().any(|loader| name.starts_with(loader)))
     }
 
     /// Returns the plan's first kernel or microcode package. Such packages change files in `/boot`.
