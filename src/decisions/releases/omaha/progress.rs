@@ -32,27 +32,21 @@ impl OmahaUpdateProgress {
     /// Returns the Omaha event type, result and error code for this progress.
     #[must_use]
     pub const fn event_codes(self) -> (OmahaEventType, OmahaEventResult, Option<OmahaErrorCode>) {
+        use OmahaEventResult::{Deferred, Error, Success, SuccessRebooted};
+        use OmahaEventType::{DownloadFinished, DownloadStarted, Installed, Update};
         match self {
-            Self::DownloadStarted => {
-                (OmahaEventType::DownloadStarted, OmahaEventResult::Success, None)
-            }
-            Self::Downloaded => (OmahaEventType::DownloadFinished, OmahaEventResult::Success, None),
+            Self::DownloadStarted => (DownloadStarted, Success, None),
+            Self::Downloaded => (DownloadFinished, Success, None),
             // Do not send event 3/1: Nebraska treats it as the end of the update, except for
             // Flatcar's own application.
-            Self::Installed => (OmahaEventType::Installed, OmahaEventResult::Success, None),
-            Self::Healthy => (OmahaEventType::Update, OmahaEventResult::SuccessRebooted, None),
-            Self::Deferred => (OmahaEventType::Update, OmahaEventResult::Deferred, None),
-            Self::DownloadFailed => {
-                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Download))
-            }
-            Self::Failed(FailureCause::Apply) => {
-                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Install))
-            }
-            Self::RolledBack => {
-                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::RolledBack))
-            }
+            Self::Installed => (Installed, Success, None),
+            Self::Healthy => (Update, SuccessRebooted, None),
+            Self::Deferred => (Update, Deferred, None),
+            Self::DownloadFailed => (Update, Error, Some(OmahaErrorCode::Download)),
+            Self::Failed(FailureCause::Apply) => (Update, Error, Some(OmahaErrorCode::Install)),
+            Self::RolledBack => (Update, Error, Some(OmahaErrorCode::RolledBack)),
             Self::Failed(FailureCause::Reboot | FailureCause::Health) | Self::Abandoned => {
-                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Other))
+                (Update, Error, Some(OmahaErrorCode::Other))
             }
         }
     }
