@@ -63,7 +63,7 @@ pub(super) enum OperandTerm {
     Parenthesized(Pipeline),
 }
 
-type SegmentStream = Peekable<std::vec::IntoIter<TemplateSegment>>;
+type SegmentStream = std::vec::IntoIter<TemplateSegment>;
 
 /// The construct that ended a list of template nodes.
 enum TemplateNodeListEnd {
@@ -78,8 +78,7 @@ enum TemplateNodeListEnd {
 pub(super) fn parse_template_segments(
     segments: Vec<TemplateSegment>,
 ) -> Result<Vec<TemplateNode>, TemplateError> {
-    let mut segments = segments.into_iter().peekable();
-    match parse_template_nodes(&mut segments)? {
+    match parse_template_nodes(&mut segments.into_iter())? {
         (nodes, TemplateNodeListEnd::EndOfTemplate) => Ok(nodes),
         (_, TemplateNodeListEnd::End(line)) => {
             Err(TemplateErrorKind::OutsideBlock("end").at_line(line))
