@@ -1,13 +1,10 @@
 //! Tracks attempts to start workloads during a restore. It schedules retries with exponential
 //! back-off, and keeps the last error from systemd or the container engine.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use lockkeeper_core::time::MonotonicTime;
+use lockkeeper_core::time::{MonotonicTime, exponential_backoff_delay};
 
-/// The delay before the first retry. It doubles with each further attempt.
-const INITIAL_START_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_START_RETRY_DELAY: Duration = Duration::from_secs(60);
 const MAX_START_ERROR_CHARS: usize = 300;
 
 /// The attempts made so far to start each workload, by workload name.
@@ -34,10 +31,7 @@ impl StartAttempts {
     #[must_use]
     pub fn is_due(&self, name: &str, now: MonotonicTime) -> bool {
         let Some(StartAttempt { count, last, .. }) = self.0.get(name) else { return true };
-        let pause = INITIAL_START_RETRY_DELAY
-            .saturating_mul(1 << count.saturating_sub(1).min(16))
-            .min(MAX_START_RETRY_DELAY);
-        now.since(*last) >= pause
+        now.since(*last) >= exponential_backoff_delay(*count)
     }
 
     /// Returns the error message of each workload whose last start attempt failed.
