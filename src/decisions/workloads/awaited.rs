@@ -17,8 +17,7 @@ impl ObservedWorkloads {
     #[must_use]
     pub fn starting_workloads(&self, record: &WorkloadRecord) -> Vec<StartingWorkload> {
         let is_required = |unit: &SystemdUnit| {
-            let recorded = record.units.iter().find(|recorded| recorded.name == unit.name);
-            recorded.is_some_and(|recorded| {
+            record.unit(&unit.name).is_some_and(|recorded| {
                 recorded.restore == RestoreMode::Required
                     && matches!(self.unit_state(recorded), WorkloadState::Starting(_))
             })
@@ -35,7 +34,7 @@ impl ObservedWorkloads {
         });
         let containers = record.containers.iter().filter_map(|recorded| {
             let WorkloadState::Starting(text) = self.container_state(recorded) else { return None };
-            let now = self.containers.get(&(recorded.engine, recorded.name.clone()));
+            let now = self.containers.get(&recorded.key());
             let since = now.and_then(|now| now.started);
             Some(StartingWorkload {
                 text,

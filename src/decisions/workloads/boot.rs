@@ -151,8 +151,8 @@ impl BootDependencyGraph {
             return (WorkloadAfterReboot::LeftDown, why.clone());
         }
         if let Some(unit) = &container.unit {
-            let recorded = record.units.iter().find(|recorded| recorded.name == *unit);
-            return match recorded.map(|recorded| self.predict_unit_after_reboot(recorded)) {
+            return match record.unit(unit).map(|recorded| self.predict_unit_after_reboot(recorded))
+            {
                 Some((comes, _)) => (comes, format!("{unit} runs it")),
                 None if self.pulled_in_by(unit).is_some() => {
                     (WorkloadAfterReboot::ByItself, format!("{unit} runs it"))

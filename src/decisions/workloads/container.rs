@@ -104,6 +104,12 @@ impl Container {
         format!("container {} ({})", self.name, self.engine)
     }
 
+    /// Returns whether Docker would restart the container after a crash.
+    pub(crate) fn is_kept_up(&self) -> bool {
+        self.engine == ContainerEngine::Docker
+            && matches!(self.policy, RestartPolicy::Always | RestartPolicy::UnlessStopped)
+    }
+
     /// Returns whether the container runs, or would if it were not paused or crashing.
     #[must_use]
     pub fn is_started(&self) -> bool {

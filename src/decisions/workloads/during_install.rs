@@ -57,7 +57,7 @@ impl WorkloadRecord {
         let taken = self.taken;
         let mut dropped_units = BTreeSet::new();
         self.units.retain(|unit| {
-            let runs = now.units.iter().any(|other| other.name == unit.name);
+            let runs = now.unit(&unit.name).is_some();
             let stays = runs || !snapshot.should_unit_stay_down(unit, boot, taken);
             if !stays {
                 dropped_units.insert(unit.name.clone());
@@ -65,10 +65,7 @@ impl WorkloadRecord {
             stays
         });
         let (kept, ended) = self.containers.into_iter().partition(|recorded| {
-            let same = |other: &RecordedContainer| {
-                (other.engine, &other.name) == (recorded.engine, &recorded.name)
-            };
-            now.containers.iter().any(same)
+            now.container(recorded.engine, &recorded.name).is_some()
                 || match &recorded.unit {
                     Some(unit) => !dropped_units.contains(unit),
                     None => !snapshot.should_container_stay_down(recorded, taken),
@@ -154,7 +151,7 @@ impl PostInstallSnapshot {
         let is_requested = self.stop_reasons.contains_key(&recorded.to_string());
         let begun =
             self.engine_start_times.get(&recorded.engine).copied().unwrap_or(taken).max(taken);
-        let Some(now) = self.containers.get(&(recorded.engine, recorded.name.clone())) else {
+        let Some(now) = self.containers.get(&recorded.key()) else {
             // A running engine removes only `--rm` containers by itself, but a restarted one may have lost any.
             return !recorded.removes_itself && (is_requested || begun == taken);
         };

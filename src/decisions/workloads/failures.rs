@@ -84,7 +84,7 @@ impl ObservedWorkloads {
     ) -> impl Iterator<Item = &'a SystemdUnit> + 'a {
         let known = |u: &SystemdUnit| {
             record.failing.contains(&u.name)
-                || record.units.iter().any(|r| r.name == u.name)
+                || record.unit(&u.name).is_some()
                 || self.failed_before.contains(&u.name)
                 || self.stop_reasons.contains_key(&u.name)
                 || u.nofail
@@ -107,8 +107,7 @@ fn serves_one_connection(unit: &SystemdUnit, record: &WorkloadRecord) -> bool {
     unit.name.split_once('@').is_some_and(|(template, instance)| {
         let socket = format!("{template}.socket");
         instance.starts_with(|first: char| first.is_ascii_digit())
-            && (unit.triggered_by.contains(&socket)
-                || record.units.iter().any(|own| own.name == socket))
+            && (unit.triggered_by.contains(&socket) || record.unit(&socket).is_some())
     })
 }
 

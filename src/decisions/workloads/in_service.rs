@@ -8,7 +8,7 @@ use lockkeeper_core::cycle::service::ServiceFault;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    container::{Container, ContainerEngine, ContainerHealth, RestartPolicy},
+    container::{Container, ContainerHealth, RestartPolicy},
     late_failures::describe_failure,
     restart_loop::is_in_restart_loop,
     stop_reason::{WorkloadEvent, WorkloadEventKind},
@@ -153,14 +153,11 @@ pub fn condition_of_container(
             },
         );
     }
-    // Docker would have restarted such a container after a crash, if it could.
-    let is_kept_up = container.engine == ContainerEngine::Docker
-        && matches!(policy, RestartPolicy::Always | RestartPolicy::UnlessStopped);
     let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
     if last_event == Some(WorkloadEventKind::Stopped) {
         None
     } else if error.is_empty() {
-        (*exit_code != 0 && !is_kept_up)
+        (*exit_code != 0 && !container.is_kept_up())
             .then(|| Condition::Failed(format!("{name} has exited with status {exit_code}")))
     } else {
         Some(Condition::Failed(format!("{name} is not running: {error}")))

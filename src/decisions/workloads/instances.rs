@@ -55,7 +55,7 @@ pub fn find_instance_successors(
 /// instance that another unit pulls in never counts, because it may have been active without being
 /// recorded, like an enabled `wg-quick@wg0.service`.
 fn is_newly_started_unit_instance(record: &WorkloadRecord, unit: &SystemdUnit) -> bool {
-    let is_known = record.units.iter().any(|recorded| recorded.name == unit.name)
+    let is_known = record.unit(&unit.name).is_some()
         || record.failing.contains(&unit.name)
         || record.jobs.contains(&unit.name);
     !is_known

@@ -13,7 +13,6 @@ use super::{
 };
 use crate::{
     container::{Container, ContainerHealth},
-    record::{ContainerEngine, RestartPolicy},
     restart_loop::is_in_restart_loop,
 };
 
@@ -31,11 +30,10 @@ pub fn find_failing_services(
     record: &WorkloadRecord,
     (confirmed, now): (Timestamp, Timestamp),
 ) -> BTreeMap<String, String> {
-    let is_watched =
-        |unit: &&SystemdUnit| match record.units.iter().find(|own| own.name == unit.name) {
-            Some(own) => own.restore == RestoreMode::Required && !own.in_restart_loop,
-            None => is_daemon(unit) && !record.failing.contains(&unit.name),
-        };
+    let is_watched = |unit: &&SystemdUnit| match record.unit(&unit.name) {
+        Some(own) => own.restore == RestoreMode::Required && !own.in_restart_loop,
+        None => is_daemon(unit) && !record.failing.contains(&unit.name),
+    };
     let describe = |unit: &SystemdUnit| {
         Some((unit.name.clone(), describe_failure(unit, events, (confirmed, now))?))
     };
@@ -80,10 +78,7 @@ pub fn describe_crash(
     let Container { restarts, started, finished, exit_code, .. } = *container;
     let uptime = started.map(|at| now.duration_since(at).unsigned_abs()).unwrap_or_default();
     if !container.is_started() {
-        // Docker would have restarted it after a crash.
-        let is_kept_up = container.engine == ContainerEngine::Docker
-            && matches!(container.policy, RestartPolicy::Always | RestartPolicy::UnlessStopped);
-        let has_crashed = !is_kept_up
+        let has_crashed = !container.is_kept_up()
             && ![0, 137, 143, 255].contains(&exit_code)
             && finished.is_some_and(|at| at > confirmed && (was_failing || at > booted));
         return has_crashed.then(|| format!("has exited with status {exit_code}"));
@@ -141,8 +136,11 @@ mod tests {
     use WorkloadEventKind::{Failed, Reloaded, Started, Stopped};
 
     use super::*;
-    use crate::testing::{
-        record_of, running_container, running_service, units_by_name, web_service_events,
+    use crate::{
+        container::RestartPolicy,
+        testing::{
+            record_of, running_container, running_service, units_by_name, web_service_events,
+        },
     };
 
     #[test]

@@ -29,10 +29,7 @@ pub fn find_unnamed_container_replacements(
                 == (recorded.engine, &recorded.image, &recorded.command)
         };
         if let Some(at) = others.iter().position(same) {
-            found.insert(
-                (recorded.engine, recorded.name.clone()),
-                others.swap_remove(at).name.clone(),
-            );
+            found.insert(recorded.key(), others.swap_remove(at).name.clone());
         }
     }
     found
@@ -41,7 +38,7 @@ pub fn find_unnamed_container_replacements(
 /// Returns whether the recorded container has an engine-generated name and is not running.
 #[must_use]
 pub fn is_unnamed_container_down(recorded: &RecordedContainer, observed: &ContainerMap) -> bool {
-    let now = observed.get(&(recorded.engine, recorded.name.clone()));
+    let now = observed.get(&recorded.key());
     is_generated_container_name(&recorded.name)
         && !now.is_some_and(|now| now.running || now.restarting)
 }

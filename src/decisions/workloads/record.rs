@@ -252,9 +252,8 @@ impl WorkloadRecord {
     #[must_use]
     pub fn with_newly_started(mut self, now: Self) -> Self {
         self = self.with_running_unmarked_as_stopped(&now);
-        let units = now.units.into_iter();
-        let new = |unit: &RecordedUnit| !self.units.iter().any(|known| known.name == unit.name);
-        let new: Vec<RecordedUnit> = units.filter(new).collect();
+        let new: Vec<_> =
+            now.units.into_iter().filter(|unit| self.unit(&unit.name).is_none()).collect();
         self.units.extend(new);
         for container in now.containers {
             let same = |known: &&mut RecordedContainer| {
@@ -281,9 +280,7 @@ impl WorkloadRecord {
     /// Removes the containers that are running in `now` from the list of stopped containers.
     #[must_use]
     pub fn with_running_unmarked_as_stopped(mut self, now: &Self) -> Self {
-        self.stopped.retain(|stopped| {
-            !now.containers.iter().any(|c| (c.engine, &c.name) == (stopped.engine, &stopped.name))
-        });
+        self.stopped.retain(|stopped| now.container(stopped.engine, &stopped.name).is_none());
         self
     }
 
@@ -356,6 +353,18 @@ impl WorkloadRecord {
         engines.dedup();
         engines
     }
+
+    pub(crate) fn unit(&self, name: &str) -> Option<&RecordedUnit> {
+        self.units.iter().find(|unit| unit.name == name)
+    }
+
+    pub(crate) fn container(
+        &self,
+        engine: ContainerEngine,
+        name: &str,
+    ) -> Option<&RecordedContainer> {
+        self.containers.iter().find(|own| own.engine == engine && own.name == name)
+    }
 }
 
 /// Maps each container that a unit's start command names to that unit.
@@ -408,6 +417,10 @@ impl RecordedUnit {
 }
 
 impl RecordedContainer {
+    pub(crate) fn key(&self) -> ContainerKey {
+        (self.engine, self.name.clone())
+    }
+
     /// A container without its own restore settings inherits those of the unit that runs it.
     fn from_container(now: &Container, owner: Option<String>, units: &Units) -> Self {
         let unit = owner.as_ref().and_then(|name| units.get(name));

@@ -223,7 +223,7 @@ mod tests {
         ] {
             let recorded = &record.containers[0];
             let seen = ObservedWorkloads {
-                containers: [((recorded.engine, recorded.name.clone()), container.clone())].into(),
+                containers: [(recorded.key(), container.clone())].into(),
                 stop_reasons: end.map(|end| (recorded.to_string(), end)).into_iter().collect(),
                 engine_history_start: timestamp_at_second(since)
                     .map(|since| (recorded.engine, since))

@@ -25,7 +25,7 @@ pub fn find_container_successors(
         .iter()
         .filter(|own| own.unit.is_none() && !is_generated_container_name(&own.name))
     {
-        let key = (recorded.engine, recorded.name.clone());
+        let key = recorded.key();
         let now = observed.get(&key);
         if now.is_some_and(|now| now.running || now.restarting) {
             continue;

@@ -23,9 +23,7 @@ pub fn group_into_waves(
     units: &[String],
     containers: &[usize],
 ) -> Vec<StartWave> {
-    let started = |name: &String| -> Option<Timestamp> {
-        record.units.iter().find(|unit| unit.name == *name)?.started
-    };
+    let started = |name: &str| record.unit(name)?.started;
     let units = units.iter().map(|name| (started(name), StartWave::Units(vec![name.clone()])));
     let containers = containers
         .iter()

@@ -168,7 +168,7 @@ impl ObservedWorkloads {
         if let Some(why) = self.unreachable_engines.get(&recorded.engine) {
             return WorkloadState::InTransition(format!("{recorded} cannot be inspected: {why}"));
         }
-        let key = (recorded.engine, recorded.name.clone());
+        let key = recorded.key();
         if let Some(next) = self.replacements.get(&key) {
             return WorkloadState::Gone(format!("{recorded} was replaced by {next}"));
         }
@@ -292,7 +292,7 @@ impl ObservedWorkloads {
     /// timeout.
     #[must_use]
     pub fn may_become_healthy(&self, recorded: &RecordedContainer) -> bool {
-        let now = self.containers.get(&(recorded.engine, recorded.name.clone()));
+        let now = self.containers.get(&recorded.key());
         let is_not_yet_healthy = |now: &&Container| {
             now.running
                 && !recorded.unhealthy

@@ -101,7 +101,7 @@ impl BaselineComparison<'_> {
             BaselineFact::Ssh { port, owner }
                 if !network.ssh.contains_key(port) && !self.running.contains(owner) =>
             {
-                let is_ignored = self.record.units.iter().all(|unit| unit.name != *owner);
+                let is_ignored = self.record.unit(owner).is_none();
                 fact_status_from_condition(is_ignored, || {
                     format!("sshd no longer answers on port {port}: {owner} is not running")
                 })

@@ -202,7 +202,7 @@ pub(super) fn required_workload_of_unit(record: &WorkloadRecord, unit: &str) -> 
         let required = container.restore == RestoreMode::Required && !container.in_restart_loop;
         return required.then(|| container.to_string());
     }
-    let unit = record.units.iter().find(|recorded| recorded.name == unit)?;
+    let unit = record.unit(unit)?;
     (unit.restore == RestoreMode::Required && !unit.in_restart_loop).then(|| unit.name.clone())
 }
 

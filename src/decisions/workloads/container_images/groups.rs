@@ -73,8 +73,7 @@ impl Obstacle {
 
 impl MachineFacts<'_> {
     fn recorded(&self, container: &Container) -> Option<&RecordedContainer> {
-        let mut all = self.record.containers.iter();
-        all.find(|own| own.engine == container.engine && own.name == container.name)
+        self.record.container(container.engine, &container.name)
     }
 
     pub(super) fn unit_of(&self, container: &Container) -> Option<&String> {
