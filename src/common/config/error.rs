@@ -24,22 +24,6 @@ pub enum ConfigErrorKind {
     Conflict,
 }
 
-impl ConfigErrorKind {
-    /// Returns the stable, machine-readable code of this error kind.
-    #[must_use]
-    pub const fn code(self) -> &'static str {
-        match self {
-            Self::Unreadable => "unreadable",
-            Self::Syntax => "syntax",
-            Self::UnknownKey => "unknown-key",
-            Self::MissingKey => "missing-key",
-            Self::WrongType => "wrong-type",
-            Self::BadValue => "bad-value",
-            Self::Conflict => "conflict",
-        }
-    }
-}
-
 /// A single configuration error, with its location and a hint on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
