@@ -3,14 +3,17 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     fs, io,
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use super::error::{ConfigError, ConfigErrorKind};
+use super::{
+    error::{ConfigError, ConfigErrorKind},
+    origin::FileLocation,
+};
 
 /// The sources of configuration values, lowest precedence first. Drop-ins (`*.toml` in a `conf.d`)
 /// are sorted by file name across the three directories. If several drop-ins have the same name,
@@ -36,14 +39,32 @@ pub(super) struct ConfigFileLayer {
     pub(super) text: String,
 }
 
+impl ConfigFileLayer {
+    /// Returns the line and column of a byte offset. Offsets past the end of the text map to the
+    /// end.
+    pub(super) fn line_and_column_at(&self, offset: usize) -> FileLocation {
+        let mut offset = offset.min(self.text.len());
+        while !self.text.is_char_boundary(offset) {
+            offset -= 1;
+        }
+        let before = &self.text[..offset];
+        let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
+        FileLocation {
+            file: self.path.clone(),
+            line: before.matches('\n').count() + 1,
+            column: before[line_start..].chars().count() + 1,
+        }
+    }
+}
+
 /// Reads all configuration files under `root`, lowest precedence first. An unreadable file is an
 /// error, but a missing file is not.
 pub(super) fn read_config_layers(
     root: &Path,
     errors: &mut Vec<ConfigError>,
 ) -> Vec<ConfigFileLayer> {
-    let paths: Vec<PathBuf> = main_config_files(root).chain(find_drop_ins(root, errors)).collect();
-    paths.iter().filter_map(|path| read_config_layer(path, errors)).collect()
+    let paths = main_config_files(root).chain(find_drop_ins(root, errors).into_values());
+    paths.filter_map(|path| read_config_layer(&path, errors)).collect()
 }
 
 /// Like [`read_config_layers`], but as if `/etc/lockkeeper/conf.d` also held a drop-in called `name` with
@@ -55,19 +76,15 @@ pub(super) fn read_layers_with_drop_in(
     errors: &mut Vec<ConfigError>,
 ) -> Vec<ConfigFileLayer> {
     let path = root.join("etc/lockkeeper/conf.d").join(name);
-    let file_name = |path: &Path| path.file_name().map(OsStr::to_owned);
     let mut drop_ins = find_drop_ins(root, errors);
-    drop_ins.retain(|other| file_name(other) != file_name(&path));
-    drop_ins.push(path.clone());
-    drop_ins.sort_by_key(|path| file_name(path));
-    let paths: Vec<PathBuf> = main_config_files(root).chain(drop_ins).collect();
-    let layer = |layer_path: &PathBuf| {
-        if *layer_path == path {
-            return Some(ConfigFileLayer { path: path.as_path().into(), text: text.to_owned() });
+    drop_ins.insert(name.into(), path.clone());
+    let layer = |layer_path: PathBuf| {
+        if layer_path == path {
+            return Some(ConfigFileLayer { path: layer_path.into(), text: text.to_owned() });
         }
-        read_config_layer(layer_path, errors)
+        read_config_layer(&layer_path, errors)
     };
-    paths.iter().filter_map(layer).collect()
+    main_config_files(root).chain(drop_ins.into_values()).filter_map(layer).collect()
 }
 
 /// Returns the existing configuration files other than drop-ins, lowest precedence first.
@@ -89,10 +106,10 @@ pub(super) fn read_config_layer(
     Some(ConfigFileLayer { path: path.into(), text: text.ok()? })
 }
 
-/// Returns the drop-ins sorted by file name, taking each name from the directory with the highest
+/// Returns the drop-ins by file name, taking each name from the directory with the highest
 /// precedence. Masking with an empty file or a symlink to `/dev/null` therefore needs no special
 /// case.
-fn find_drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
+fn find_drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> BTreeMap<OsString, PathBuf> {
     let mut by_name = BTreeMap::new();
     for directory in ["usr/lib/lockkeeper/conf.d", "etc/lockkeeper/conf.d", "run/lockkeeper/conf.d"]
     {
@@ -106,7 +123,7 @@ fn find_drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
             Err(error) => errors.push(unreadable_file_error(&directory, &error.to_string())),
         }
     }
-    by_name.into_values().collect()
+    by_name
 }
 
 /// Lists the `*.toml` files in a directory, which skips editor backups. Hidden files are skipped

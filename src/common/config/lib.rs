@@ -95,9 +95,8 @@ pub fn load_config(root: &Path) -> Result<LoadedConfig, ConfigErrors> {
 /// must exist.
 pub fn load_single_config_file(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
-    let layers: Vec<ConfigFileLayer> =
-        layers::read_config_layer(path, &mut errors).into_iter().collect();
-    merge_and_validate_layers(&layers, None, errors)
+    let layer = layers::read_config_layer(path, &mut errors);
+    merge_and_validate_layers(layer.as_slice(), None, errors)
 }
 
 /// Loads the configuration under `root` as if `/etc/lockkeeper/conf.d` also held a drop-in called

@@ -38,7 +38,7 @@ pub(crate) fn merge_layers<S: Section>(
     for layer in layers {
         let before: Vec<_> = keys.iter().map(|key| key.effective.origin.clone()).collect();
         let read = |file: &Input<'_>| read_table(file, &mut keys, &known, hint);
-        errors.extend(parse_and_walk_toml(&layer.path, &layer.text, zones, read));
+        errors.extend(parse_and_walk_toml(layer, zones, read));
         for (before, Key { effective, .. }) in before.into_iter().zip(&keys) {
             if let (ValueOrigin::File(location), Some(by)) = (before, effective.origin.location())
                 && location != *by

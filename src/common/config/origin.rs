@@ -53,31 +53,3 @@ impl fmt::Display for ValueOrigin {
         }
     }
 }
-
-/// Turns byte offsets into lines and columns.
-pub(super) struct LineLocator<'a> {
-    file: Arc<Path>,
-    text: &'a str,
-}
-
-impl<'a> LineLocator<'a> {
-    pub(super) fn new(file: &Arc<Path>, text: &'a str) -> Self {
-        Self { file: file.clone(), text }
-    }
-
-    /// Returns the line and column of a byte offset. Offsets past the end of the text map to the
-    /// end.
-    pub(super) fn line_and_column_at(&self, offset: usize) -> FileLocation {
-        let mut offset = offset.min(self.text.len());
-        while !self.text.is_char_boundary(offset) {
-            offset -= 1;
-        }
-        let before = &self.text[..offset];
-        let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-        FileLocation {
-            file: self.file.clone(),
-            line: before.matches('\n').count() + 1,
-            column: before[line_start..].chars().count() + 1,
-        }
-    }
-}

@@ -1,6 +1,6 @@
 //! Reads values from a parsed TOML file and collects errors with their locations.
 
-use std::{cell::RefCell, path::Path, sync::Arc};
+use std::cell::RefCell;
 
 use lockkeeper_core::text::{ControlCharReplacement, replace_control_chars};
 use toml::{
@@ -10,7 +10,8 @@ use toml::{
 
 use super::{
     error::{ConfigError, ConfigErrorKind},
-    origin::{FileLocation, LineLocator},
+    layers::ConfigFileLayer,
+    origin::FileLocation,
     zones::TimeZoneResolver,
 };
 
@@ -24,25 +25,24 @@ pub(crate) struct Input<'a> {
     pub(crate) key: String,
     pub(crate) zones: &'a TimeZoneResolver,
     node: &'a Spanned<DeValue<'a>>,
-    lines: &'a LineLocator<'a>,
+    file: &'a ConfigFileLayer,
     errors: &'a RefCell<Vec<ConfigError>>,
 }
 
-/// Parses `text`, the content of `file`, and passes the top-level table to `walk`. Returns the
+/// Parses `file`, and passes the top-level table to `walk`. Returns the
 /// syntax errors and the errors that `walk` reported, sorted by location.
 pub(crate) fn parse_and_walk_toml(
-    file: &Arc<Path>,
-    text: &str,
+    file: &ConfigFileLayer,
     zones: &TimeZoneResolver,
     walk: impl FnOnce(&Input<'_>),
 ) -> Vec<ConfigError> {
-    let (table, syntax) = DeTable::parse_recoverable(text);
+    let (table, syntax) = DeTable::parse_recoverable(&file.text);
     let node = &Spanned::new(table.span(), DeValue::Table(table.into_inner()));
-    let (lines, errors) = (&LineLocator::new(file, text), RefCell::default());
-    walk(&Input { key: String::new(), zones, node, lines, errors: &errors });
+    let errors = RefCell::default();
+    walk(&Input { key: String::new(), zones, node, file, errors: &errors });
     let mut errors = errors.into_inner();
     let syntax_errors: Vec<ConfigError> =
-        syntax.iter().map(|error| toml_syntax_error(lines, error)).collect();
+        syntax.iter().map(|error| toml_syntax_error(file, error)).collect();
     if !syntax_errors.is_empty() {
         errors.retain(|error| is_independent_of_syntax_errors(error, &syntax_errors));
         errors.extend(syntax_errors);
@@ -58,8 +58,8 @@ fn is_independent_of_syntax_errors(error: &ConfigError, syntax_errors: &[ConfigE
         && syntax_errors.iter().all(|other| line(other) != line(error))
 }
 
-fn toml_syntax_error(lines: &LineLocator<'_>, error: &toml::de::Error) -> ConfigError {
-    let place = lines.line_and_column_at(error.span().map_or(usize::MAX, |span| span.start));
+fn toml_syntax_error(file: &ConfigFileLayer, error: &toml::de::Error) -> ConfigError {
+    let place = file.line_and_column_at(error.span().map_or(usize::MAX, |span| span.start));
     let help = "put the value in quotes, as in strategy = \"reboot\"";
     let help = error.message().contains("must be quoted").then_some(help);
     ConfigError::at(place, "", ConfigErrorKind::Syntax, &error.message().replace('\n', " "), help)
@@ -71,7 +71,7 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn location(&self) -> FileLocation {
-        self.lines.line_and_column_at(self.node.span().start)
+        self.file.line_and_column_at(self.node.span().start)
     }
 
     /// Returns this value under the key `name` within it: the place for errors about that key.

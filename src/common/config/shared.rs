@@ -30,13 +30,12 @@ use super::{
     layers::{ConfigFileLayer, SHIPPED_DEFAULTS_PATH},
     merge::{Merged, merge_layers},
     origin::ValueOrigin,
-    settings::{Settings, denied_packages},
+    settings::{ScheduleSettings, Settings, denied_packages},
     show::{EffectiveValue, ToConfigValue as _},
     suggest,
     windows::{build_freeze, build_window},
     zones::TimeZoneResolver,
 };
-use crate::settings::ScheduleSettings;
 
 pub const SHARED_KEYS: [&str; 3] = [WINDOW, FREEZE, DENY];
 const WINDOW: &str = "window";
@@ -211,12 +210,11 @@ fn read_setting(
     }
     let layer = ConfigFileLayer { path: Path::new(group).into(), text: format!("{key} = {toml}") };
     let mut errors = Vec::new();
-    let merged = merge_layers(&[layer], zones, suggest::closest_or_all, &mut errors);
+    let merged = merge_layers::<SharedKeys>(&[layer], zones, suggest::closest_or_all, &mut errors);
     if !errors.is_empty() {
         return Err(SharedSettingError::Value(ConfigErrors(errors)));
     }
-    let (merged, needed): (Merged<SharedKeys>, _) =
-        (merged, ScheduleSettings::default().min_remaining);
+    let needed = ScheduleSettings::default().min_remaining;
     if merged.settings.windows.iter().any(|window| window.length <= needed) {
         return Err(SharedSettingError::ShortWindow(needed));
     }
