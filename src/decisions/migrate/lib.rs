@@ -100,20 +100,17 @@ fn plan_lock_group_import(
 ) -> Result<LockImportGroupChanges, String> {
     let slots = &local.view.slots;
     let max = plan_max_slots_change(source, group, theirs.max, local)?;
-    let holds = |held: &&ForeignLockHolder| slots.holder(&held.node).is_some();
-    let (present, take): (Vec<_>, Vec<_>) = theirs.holders.iter().partition(holds);
-    let take: Vec<ForeignLockHolder> = take.into_iter().cloned().collect();
+    let (present, take): (Vec<_>, Vec<_>) =
+        theirs.holders.iter().cloned().partition(|held| slots.holder(&held.node).is_some());
     if !take.is_empty() {
         check_room_for_imported_holders(group, theirs.max, take.len(), slots)?;
     }
-    let first = take.len().min(slots.available_slots() as usize);
-    let present = present.into_iter().cloned().collect();
     Ok(LockImportGroupChanges {
         created: !local.exists && (max.is_some() || !take.is_empty()),
+        locks_before_max_change: take.len().min(slots.available_slots() as usize),
         max,
         take,
         present,
-        locks_before_max_change: first,
     })
 }
 
@@ -165,9 +162,7 @@ impl LockImportPlan {
     #[must_use]
     pub fn has_changes(&self) -> bool {
         self.groups.values().any(|group| match group {
-            LockImportGroupOutcome::Go(changes) => {
-                changes.created || changes.max.is_some() || !changes.take.is_empty()
-            }
+            LockImportGroupOutcome::Go(changes) => !changes.is_empty(),
             LockImportGroupOutcome::Refused(_) => false,
             LockImportGroupOutcome::Stopped(_) => true,
         })

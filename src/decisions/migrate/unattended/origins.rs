@@ -13,28 +13,22 @@ pub(super) fn translate_origin_options(
     options: &AptOptions,
     translation: &mut UnattendedConfigTranslation,
 ) {
-    let (new, old) = (
-        options.get_list(ORIGINS_PATTERN_APT_OPTION),
-        options.get_list(ALLOWED_ORIGINS_APT_OPTION),
-    );
-    let from = if new.is_empty() { ALLOWED_ORIGINS_APT_OPTION } else { ORIGINS_PATTERN_APT_OPTION };
-    let new = new
-        .into_iter()
-        .map(|text| (ORIGINS_PATTERN_APT_OPTION, text, translate_origins_pattern(text)));
-    let all = new.chain(
-        old.into_iter()
-            .map(|text| (ALLOWED_ORIGINS_APT_OPTION, text, translate_allowed_origin(text))),
-    );
     let mut patterns = Vec::new();
-    for (option, text, translated) in all.filter(|(_, text, _)| !text.is_empty()) {
-        match translated {
-            Ok(pattern) => patterns.push(pattern),
-            Err(why) => {
-                let why = format!("{why}: packages from this archive are not updated");
-                translation.leave_out(format!("{option} {text:?}"), why);
+    let mut translate_list = |option: &str, translate: fn(&str) -> Result<String, String>| {
+        for text in options.get_list(option).into_iter().filter(|text| !text.is_empty()) {
+            match translate(text) {
+                Ok(pattern) => patterns.push(pattern),
+                Err(why) => {
+                    let why = format!("{why}: packages from this archive are not updated");
+                    translation.leave_out(format!("{option} {text:?}"), why);
+                }
             }
         }
-    }
+    };
+    translate_list(ORIGINS_PATTERN_APT_OPTION, translate_origins_pattern);
+    translate_list(ALLOWED_ORIGINS_APT_OPTION, translate_allowed_origin);
+    let has_patterns = !options.get_list(ORIGINS_PATTERN_APT_OPTION).is_empty();
+    let from = if has_patterns { ORIGINS_PATTERN_APT_OPTION } else { ALLOWED_ORIGINS_APT_OPTION };
     if !patterns.is_empty() {
         return translation.add_setting("packages.origins", toml_array(&patterns), from);
     }

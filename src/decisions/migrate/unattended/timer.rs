@@ -48,13 +48,9 @@ impl UpgradeTimer {
 
     /// Returns `None` if an expression is not understood.
     pub(super) fn starts(&self) -> Option<Vec<TimerStart>> {
-        Some(
-            self.calendars
-                .iter()
-                .map(|text| parse_calendar(text))
-                .collect::<Option<Vec<_>>>()?
-                .concat(),
-        )
+        let starts: Option<Vec<_>> =
+            self.calendars.iter().map(|text| parse_calendar(text)).collect();
+        Some(starts?.concat())
     }
 }
 
@@ -97,18 +93,20 @@ fn parse_calendar(text: &str) -> Option<Vec<TimerStart>> {
         .filter(|_| words.next().is_none() && !text.is_empty())
 }
 
+/// Returns the index in [`WEEKDAY_NAMES`] of `Sunday` or `Sun`, in any case.
+pub(super) fn weekday_index(name: &str) -> Option<usize> {
+    let is_named =
+        |day: &&str| day.eq_ignore_ascii_case(name) || day[..3].eq_ignore_ascii_case(name);
+    WEEKDAY_NAMES.iter().position(is_named)
+}
+
 /// Parses `Sun`, `Sat,Sun` or `Mon..Fri`.
 fn parse_days(text: &str) -> Option<Vec<String>> {
-    let index = |name: &str| {
-        WEEKDAY_NAMES
-            .iter()
-            .position(|day| day.eq_ignore_ascii_case(name) || day[..3].eq_ignore_ascii_case(name))
-    };
     let mut days = Vec::new();
     for part in text.trim_end_matches(',').split(',') {
         let (first, last) =
             part.split_once("..").or_else(|| part.split_once('-')).unwrap_or((part, part));
-        let (first, last) = (index(first)?, index(last)?);
+        let (first, last) = (weekday_index(first)?, weekday_index(last)?);
         days.extend(
             (0..=(last + 7 - first) % 7)
                 .map(|step| WEEKDAY_NAMES[(first + step) % 7][..3].to_owned()),

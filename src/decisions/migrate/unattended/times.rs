@@ -5,7 +5,9 @@ use jiff::{SignedDuration, civil::Time};
 
 use super::{
     AptOptions,
-    timer::{TIMER_UNIT, TimerStart, UpgradeTimer, WEEKDAY_NAMES, parse_time_of_day},
+    timer::{
+        TIMER_UNIT, TimerStart, UpgradeTimer, WEEKDAY_NAMES, parse_time_of_day, weekday_index,
+    },
     translation::{UnattendedConfigTranslation, toml_array, toml_string},
 };
 
@@ -120,10 +122,8 @@ fn translate_reboot_time(options: &AptOptions, translation: &mut UnattendedConfi
 
 /// Converts `Monday`, `Mon` or 1 (0 is Sunday) into `mon`. Only English day names are supported.
 fn parse_day_name(text: &str) -> Option<String> {
-    let text = text.trim().to_ascii_lowercase();
-    let number = text.parse::<usize>().ok().and_then(|number| WEEKDAY_NAMES.get(number));
-    let named = || WEEKDAY_NAMES.iter().find(|day| text == **day || text == day[..3]);
-    number.or_else(named).map(|day| day[..3].to_owned())
+    let index: usize = text.trim().parse().ok().or_else(|| weekday_index(text.trim()))?;
+    WEEKDAY_NAMES.get(index).map(|day| day[..3].to_owned())
 }
 
 #[cfg(test)]
