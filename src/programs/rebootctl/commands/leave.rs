@@ -25,7 +25,7 @@ use lockkeeper_lock::configured;
 use lockkeeper_systemd::{Systemd, jobs::UnitJobOutcome};
 use zbus::{fdo::DBusProxy, names::BusName};
 
-use super::connection::agent_control_proxy;
+use super::{admin_store::AGENT_STATE_DIR, connection::agent_control_proxy};
 use crate::{
     error::CliError,
     setup::{
@@ -37,15 +37,15 @@ use crate::{
 /// Time limit for the agent to stop or start.
 const AGENT_START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Removes this machine from the lock that is configured under `root`. Returns whether that has
-/// changed anything, and what to tell the administrator.
-pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliError> {
+/// Removes this machine from the configured lock. Returns whether that has changed anything, and
+/// what to tell the administrator.
+pub async fn run_leave_command() -> Result<(bool, &'static str), CliError> {
+    let root = Path::new("/");
     let settings = config::load_config(root)?.settings;
     if left_drop_in_path(root).exists() && settings.strategy == Strategy::Off {
         return Ok((false, "this machine has left its fleet already\n"));
     }
-    let dir = root.join("var/lib/lockkeeper");
-    if read_used_lock(&dir)?.is_some_and(|used| !used.is_same_lock(&settings.lock_selection())) {
+    if read_used_lock()?.is_some_and(|used| !used.is_same_lock(&settings.lock_selection())) {
         return Err(CliError::failed(
             "this machine still uses a different lock than the configured one: check what it is waiting for \
                 with `rebootctl status`, then run `rebootctl leave` again",
@@ -57,10 +57,10 @@ pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliE
     let id = node::read_own_node_id().map_err(CliError::from_error)?;
     // Do not stop an agent that has a cycle to finish. The phase can change until the agent has
     // exited, so it is checked again below.
-    let state = load_agent_state_unless_busy(&dir, &id)?;
+    let state = load_agent_state_unless_busy(&id)?;
     let bus = match zbus::Connection::system().await {
         Ok(bus) if is_agent_running(&bus).await => bus,
-        Ok(_) | Err(_) => return leave_stopped(root, &settings, &dir, &id).await,
+        Ok(_) | Err(_) => return leave_stopped(&settings, &id).await,
     };
     let mut signals = TerminationSignals::catch().map_err(CliError::from_error)?;
     let stop_and_leave = Box::pin(async {
@@ -69,10 +69,10 @@ pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliE
             agent_control_proxy().await?.cancel_requested_cycle().await?;
         }
         stop_agent(&bus).await?;
-        if holds_slot_for_cancellable_cycle(load_agent_state_unless_busy(&dir, &id)?) {
+        if holds_slot_for_cancellable_cycle(load_agent_state_unless_busy(&id)?) {
             return Err(CliError::failed("a cycle has just begun: run `rebootctl leave` again"));
         }
-        leave_stopped(root, &settings, &dir, &id).await
+        leave_stopped(&settings, &id).await
     });
     let left = tokio::select! {
         left = stop_and_leave => left,
@@ -100,15 +100,10 @@ fn holds_slot_for_cancellable_cycle(state: Option<State>) -> bool {
 
 /// Removes this machine's queue ticket, slot and node record from the lock store, and keeps it away. The
 /// agent must not be running.
-async fn leave_stopped(
-    root: &Path,
-    settings: &Settings,
-    dir: &Path,
-    id: &str,
-) -> Result<(bool, &'static str), CliError> {
-    let state = load_agent_state_unless_busy(dir, id)?;
+async fn leave_stopped(settings: &Settings, id: &str) -> Result<(bool, &'static str), CliError> {
+    let state = load_agent_state_unless_busy(id)?;
     if let Some(state) = &state {
-        remove_node_from_lock_store(settings, dir, id, state).await?;
+        remove_node_from_lock_store(settings, id, state).await?;
     }
     // `lockkeeper-leave.service` runs this at every power-off, and the machine may be started again.
     let system = HostCommand::new("systemctl").arg("is-system-running").run_unchecked().await;
@@ -118,30 +113,27 @@ async fn leave_stopped(
             "this machine has left the fleet; it joins again at its next start\n",
         ));
     }
-    stay_away(root)?;
+    stay_away()?;
     Ok((true, "this machine has left the fleet, and installs no updates until `rebootctl join`\n"))
 }
 
 async fn remove_node_from_lock_store(
     settings: &Settings,
-    dir: &Path,
     id: &str,
     state: &State,
 ) -> Result<(), CliError> {
-    let (store, groups) =
-        (configured::lock_store_from_settings(settings, dir), settings.lock_groups());
+    let (dir, groups) = (Path::new(AGENT_STATE_DIR), settings.lock_groups());
+    let store = configured::lock_store_from_settings(settings, dir);
     store.leave_queues(&groups, id, &state.nonce).await?;
     store.release_slots(&groups, id, &state.nonce, settings.lock.settle).await?;
-    Ok(configured::report_store_from_settings(settings, dir)
-        .unwrap_or(store)
-        .deregister_node(id)
-        .await?)
+    let records = configured::report_store_from_settings(settings, dir).unwrap_or(store);
+    Ok(records.deregister_node(id).await?)
 }
 
 /// Loads the agent's state, if there is one. Fails if an update or reboot is unfinished, because
 /// the machine must then keep its slot.
-fn load_agent_state_unless_busy(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
-    let state = read_agent_state(dir)?;
+fn load_agent_state_unless_busy(id: &str) -> Result<Option<State>, CliError> {
+    let state = read_agent_state()?;
     let fingerprint = node::machine_fingerprint().map_err(CliError::from_error)?;
     let boot = BootId(boot_id().map_err(CliError::from_error)?);
     // On a cloned machine whose agent has never started, the ticket and slot in the state file

@@ -120,7 +120,7 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
             Box::pin(lock::forget_machine(&machine, options)).await
         }
         CliCommand::Leave(output) => {
-            let (changed, text) = leave::run_leave_command(Path::new("/")).await?;
+            let (changed, text) = leave::run_leave_command().await?;
             output.print_change(changed, text)
         }
         CliCommand::Doctor { output, config_root, apt_config, target } => {

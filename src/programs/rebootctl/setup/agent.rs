@@ -10,37 +10,41 @@ use lockkeeper_core::cycle::state::{
 };
 use lockkeeper_host::{command::HostCommand, state_file::read_state_file};
 
-use crate::{commands::connection::fetch_local_agent_status, error::CliError};
+use crate::{
+    commands::{admin_store::AGENT_STATE_DIR, connection::fetch_local_agent_status},
+    error::CliError,
+};
 
 pub(crate) const AGENT_UNIT: &str = "lockkeeperd.service";
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RELOAD_POLLS: u32 = 15;
 
-/// Reads which lock the agent with the state directory `dir` uses.
-pub(crate) fn read_used_lock(dir: &Path) -> Result<Option<LockSelection>, CliError> {
-    read_state_file(&dir.join(LOCK_SELECTION_FILE), LOCK_SELECTION_SCHEMA)
+/// Reads which lock the agent uses.
+pub(crate) fn read_used_lock() -> Result<Option<LockSelection>, CliError> {
+    read_state_file(&Path::new(AGENT_STATE_DIR).join(LOCK_SELECTION_FILE), LOCK_SELECTION_SCHEMA)
         .map_err(CliError::from_error)
 }
 
-pub(crate) fn read_agent_state(dir: &Path) -> Result<Option<State>, CliError> {
-    read_state_file(&dir.join(AGENT_STATE_FILE_NAME), AGENT_STATE_SCHEMA_VERSION)
-        .map_err(CliError::from_error)
+pub(crate) fn read_agent_state() -> Result<Option<State>, CliError> {
+    read_state_file(
+        &Path::new(AGENT_STATE_DIR).join(AGENT_STATE_FILE_NAME),
+        AGENT_STATE_SCHEMA_VERSION,
+    )
+    .map_err(CliError::from_error)
 }
 
 /// Fails if the machine holds a slot in another lock than that of `new`: it needs the old
 /// credentials, which a join overwrites, to release the slot. Reads the agent's files, because a
 /// stopped agent holds its slot, too.
 pub(super) fn refuse_lock_change_in_cycle(
-    root: &Path,
     new: &Settings,
     is_other_hub: bool,
 ) -> Result<(), CliError> {
-    let dir = root.join("var/lib/lockkeeper");
-    let used = read_used_lock(&dir)?;
+    let used = read_used_lock()?;
     if used.is_none_or(|used| !is_other_hub && used.is_same_lock(&new.lock_selection())) {
         return Ok(());
     }
-    let Some(State { phase, task, .. }) = read_agent_state(&dir)? else { return Ok(()) };
+    let Some(State { phase, task, .. }) = read_agent_state()? else { return Ok(()) };
     // If the old lock is gone, the cycle ends only once another is configured.
     let cannot_release = matches!(
         (&phase, task),

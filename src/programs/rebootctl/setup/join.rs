@@ -91,7 +91,7 @@ pub(super) async fn plan_join(
         }
     }
     let is_other_hub = has_new_token && config.settings.fleet_lock.url != current.fleet_lock.url;
-    refuse_lock_change_in_cycle(root, &config.settings, is_other_hub)?;
+    refuse_lock_change_in_cycle(&config.settings, is_other_hub)?;
     plan.obsolete.push(Path::new(AGENT_STATE_DIR).join(HUB_ADDRESSES_FILE));
     plan.files.extend(files.into_iter().chain(drop_in));
     Ok(())

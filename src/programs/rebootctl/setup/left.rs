@@ -14,8 +14,8 @@ pub(crate) fn left_drop_in_path(root: &Path) -> PathBuf {
     root.join("etc/lockkeeper/conf.d").join(LEFT_DROP_IN)
 }
 
-pub(crate) fn stay_away(root: &Path) -> Result<(), CliError> {
-    let file =
-        PlannedFile { path: left_drop_in_path(root), content: TEXT.into(), readers: Readers::All };
+pub(crate) fn stay_away() -> Result<(), CliError> {
+    let path = left_drop_in_path(Path::new("/"));
+    let file = PlannedFile { path, content: TEXT.into(), readers: Readers::All };
     file.write(0).map(drop).map_err(|error| CliError::cannot_write(&file.path, &error))
 }
