@@ -25,9 +25,6 @@ use super::{
 use crate::{error::CliError, neighbours};
 
 const WEBHOOK_URL_FILE: &str = "/etc/lockkeeper/webhook";
-const REBOOT_WHEN: &str = "reboot.when";
-const AFTER_ROLLBACK: &str = "packages.after_rollback";
-const KEEP_MAJORITY: &str = "fleet.keep_majority";
 
 /// A machine before its setup.
 pub(super) struct Machine<'a> {
@@ -111,25 +108,19 @@ impl<'a> Machine<'a> {
             settings.extend(carried_over);
             left = translation.unmigrated;
         }
+        let is_first = self.is_first_setup();
         // A machine that has rebooted by itself so far gets its passphrase from somewhere.
-        if self.is_first_setup()
-            && self.passphrase.is_some()
-            && !replaces_unattended
-            && !self.is_decided(REBOOT_WHEN, &settings)
-        {
-            settings.push(Setting::new(REBOOT_WHEN, "manual"));
-        }
-        if self.is_first_setup() && !self.is_decided("window", &settings) {
-            settings
-                .push(Setting { key: "window".to_owned(), toml: DEFAULT_WINDOWS[0].to_owned() });
-        }
-        if self.is_first_setup() && !self.is_decided(AFTER_ROLLBACK, &settings) {
-            settings.push(Setting::new(AFTER_ROLLBACK, AfterRollback::Continue.name()));
-        }
+        let may_wait_at_boot = self.passphrase.is_some() && !replaces_unattended;
         let is_new_to_fleets = command == SetupCommand::Join && !self.config.settings.is_in_fleet();
-        if (self.is_first_setup() || is_new_to_fleets) && !self.is_decided(KEEP_MAJORITY, &settings)
-        {
-            settings.push(Setting::new(KEEP_MAJORITY, true));
+        for (applies, default) in [
+            (is_first && may_wait_at_boot, Setting::new("reboot.when", "manual")),
+            (is_first, Setting { key: "window".to_owned(), toml: DEFAULT_WINDOWS[0].to_owned() }),
+            (is_first, Setting::new("packages.after_rollback", AfterRollback::Continue.name())),
+            (is_first || is_new_to_fleets, Setting::new("fleet.keep_majority", true)),
+        ] {
+            if applies && !self.is_decided(&default.key, &settings) {
+                settings.push(default);
+            }
         }
         let webhook = options.webhook.as_deref().map(webhook_url_file).transpose()?;
         let (drop_in, config) = self.drop_in.with_settings(&settings)?;
@@ -194,7 +185,7 @@ fn requested_settings(options: &SetupOptions) -> impl Iterator<Item = Setting> {
         options;
     let settings = [
         window.as_ref().map(window_setting),
-        reboot.as_deref().map(|when| Setting::new(REBOOT_WHEN, when)),
+        reboot.as_deref().map(|when| Setting::new("reboot.when", when)),
         snaps.as_deref().map(|by| Setting::new("snaps.update", by == "lockkeeper")),
         updates.as_deref().map(|updates| Setting::new("packages.origins", updates)),
         (!mail.is_empty()).then(|| Setting::new("notify.mail_to", mail.clone())),
