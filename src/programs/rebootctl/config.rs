@@ -102,12 +102,10 @@ pub fn run_config_command(
             };
             if let (None, Err(error)) = (&args.file, load_data_packages(root)) {
                 writeln!(err, "{}", format_error_chain(&error))?;
-                return loaded
-                    .as_ref()
-                    .err()
-                    .map_or(Ok(config::INVALID_CONFIG_EXIT_CODE), |errors| {
-                        print_config_errors(errors, err)
-                    });
+                return match &loaded {
+                    Ok(_) => Ok(config::INVALID_CONFIG_EXIT_CODE),
+                    Err(errors) => print_config_errors(errors, err),
+                };
             }
             print_config_check_result(&loaded, agent.as_ref(), out, err)
         }

@@ -1,7 +1,7 @@
 //! `rebootctl balancer`: keeps the configuration files of load balancers in sync with keys in etcd,
 //! as confd does.
 
-use std::{collections::BTreeSet, error::Error, path::Path, time::Duration};
+use std::{collections::BTreeSet, error::Error, time::Duration};
 
 use lockkeeper_config::{self as config, confd};
 use lockkeeper_core::{error::format_error_chain, time::exponential_backoff_delay};
@@ -24,7 +24,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// `--onetime`, only once.
 pub async fn run_balancer_command(args: &BalancerArgs) -> Result<u8, CliError> {
     let access = if args.endpoint.is_empty() {
-        configured_etcd_access(&args.config_root)?
+        // Regardless of the machine's strategy.
+        EtcdConnectionSettings::from(&config::load_config(&args.config_root)?.settings.etcd)
     } else {
         connection::build_etcd_access(&args.endpoint, &args.credentials)
     };
@@ -146,11 +147,4 @@ fn restore_keys_of_lost_machines(
         current.with_vanished_machine_keys(keys),
         written.err().map(|error| format_error_chain(&error)),
     )
-}
-
-/// Returns the etcd connection settings in this machine's configuration, regardless of its
-/// strategy.
-fn configured_etcd_access(root: &Path) -> Result<EtcdConnectionSettings, CliError> {
-    let loaded = config::load_config(root)?;
-    Ok(EtcdConnectionSettings::from(&loaded.settings.etcd))
 }

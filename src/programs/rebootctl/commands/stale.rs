@@ -25,8 +25,7 @@ pub fn print_stale_unit_names() -> Result<u8, CliError> {
 }
 
 pub async fn show_stale_units(output: OutputFormat) -> Result<u8, CliError> {
-    let loaded = config::load_config(Path::new("/"));
-    let settings = loaded.map_err(|errors| CliError::Config(errors.to_string()))?.settings;
+    let settings = config::load_config(Path::new("/"))?.settings;
     let rules = StaleRestartRules {
         // List stale services even if restarts are turned off, since the user asked for the list.
         mode: match settings.services.restart {

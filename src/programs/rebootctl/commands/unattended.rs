@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_config::{self as config, settings::Strategy};
+use lockkeeper_config::{self as config, LoadedConfig, settings::Strategy};
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_doctor::UnattendedUpgradesActivity;
 use lockkeeper_migrate::unattended::{
@@ -57,34 +57,27 @@ struct MigratedConfigFile {
 pub async fn migrate_unattended_upgrades(args: &UnattendedMigrationArgs) -> Result<u8, CliError> {
     let options = unattended::read_apt_options(args.apt_config.as_deref()).await;
     let options = options.map_err(CliError::from_error)?;
-    let document = if options.has_unattended_config() {
-        migrate_apt_options(args, &options).await?
-    } else {
-        empty_migration_output(args)
-    };
+    let mut document =
+        UnattendedMigrationOutput { schema: 1, dry_run: args.dry_run, ..Default::default() };
+    if options.has_unattended_config() {
+        migrate_apt_options(args, &options, &mut document).await?;
+    }
     OutputFormat { json: args.json }.print(&document, format_unattended_migration)?;
     let blocked = document.left.iter().any(|left| left.blocks);
     Ok(u8::from(blocked || document.not_switched_over.is_some()))
 }
 
-fn empty_migration_output(args: &UnattendedMigrationArgs) -> UnattendedMigrationOutput {
-    UnattendedMigrationOutput { schema: 1, dry_run: args.dry_run, ..Default::default() }
-}
-
 async fn migrate_apt_options(
     args: &UnattendedMigrationArgs,
     options: &AptOptions,
-) -> Result<UnattendedMigrationOutput, CliError> {
+    document: &mut UnattendedMigrationOutput,
+) -> Result<(), CliError> {
     let root = &args.config_root;
-    config::load_config(root)?;
     let mut translation =
         translate_unattended_options(options, &unattended::read_upgrade_timer(root));
-    drop_already_configured_settings(&mut translation, root)?;
+    drop_already_configured_settings(&mut translation, &config::load_config(root)?, root);
     let activity = options.unattended_activity(unattended::detect_unattended_upgrades(root));
-    let mut document = UnattendedMigrationOutput {
-        still_on: activity != UnattendedUpgradesActivity::Inactive,
-        ..empty_migration_output(args)
-    };
+    document.still_on = activity != UnattendedUpgradesActivity::Inactive;
     let file = root.join("etc/lockkeeper/conf.d").join(MIGRATED_CONFIG_FILE_NAME);
     let earlier =
         fs::read_to_string(&file).ok().filter(|text| text.starts_with(EARLIER_DROP_IN_HEADER));
@@ -114,18 +107,18 @@ async fn migrate_apt_options(
     }
     document.left = translation.unmigrated;
     if args.switch_over {
-        disable_unattended_if_replaced(args, &mut document).await;
+        disable_unattended_if_replaced(args, document).await;
     }
-    Ok(document)
+    Ok(())
 }
 
 /// Drops the translated settings that the administrator has already set in `/etc/lockkeeper`, so
 /// that they are not overridden.
 fn drop_already_configured_settings(
     translation: &mut UnattendedConfigTranslation,
+    loaded: &LoadedConfig,
     root: &Path,
-) -> Result<(), CliError> {
-    let loaded = config::load_config(root)?;
+) {
     let admin_config_dir = root.join("etc/lockkeeper");
     translation.defer_to_existing_settings(|key| {
         let key = if key == "window" { "window[0].start" } else { key };
@@ -134,7 +127,6 @@ fn drop_already_configured_settings(
             place.file.file_name().is_some_and(|name| name == MIGRATED_CONFIG_FILE_NAME);
         (place.file.starts_with(&admin_config_dir) && !is_generated).then(|| place.to_string())
     });
-    Ok(())
 }
 
 /// Returns whether the drop-in already exists with this content. Fails if it has other content,
