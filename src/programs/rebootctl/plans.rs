@@ -41,7 +41,7 @@ pub(crate) fn no_update_check_yet_message(status: &AgentStatusDoc) -> Option<&'s
 #[must_use]
 pub fn format_update_check_result(doc: &CheckAndStageDoc, now: Timestamp) -> String {
     let mut text = match (&doc.staged, &doc.problem) {
-        (Some(plan), _) => self::format_update_plan(plan, doc.details.as_ref()),
+        (Some(plan), _) => format_update_plan(plan, doc.details.as_ref()),
         (None, None) if doc.container_updates.is_empty() => {
             let is_unknown =
                 doc.also.iter().any(|also| also.has_code(VerdictCode::ImagesNotPulled));
@@ -62,7 +62,7 @@ pub fn format_update_check_result(doc: &CheckAndStageDoc, now: Timestamp) -> Str
 
 fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> String {
     if let Some(image) = &plan.image {
-        return self::format_image_plan(plan, image, details);
+        return format_image_plan(plan, image, details);
     }
     let rows = plan.packages.iter().map(|p| {
         let installed = p.from.as_deref().unwrap_or("-");
@@ -71,20 +71,22 @@ fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> Strin
             .map(str::to_owned)
     });
     let mut text = format_table(["PACKAGE", "INSTALLED", "STAGED", "WHY", "SIZE", "ORIGIN"], rows);
-    let (id, count, bytes) = (
-        plan.id.short(),
-        counted(plan.packages.len(), "package"),
-        format_byte_size(plan.download_bytes()),
-    );
-    let release = details.and_then(|details| details.release.as_ref());
-    let release_suffix =
-        release.map(|version| format!(" of release {version}")).unwrap_or_default();
-    let _ = writeln!(text, "\nstaged {id}{release_suffix}: {count}, {bytes}");
+    let count = counted(plan.packages.len(), "package");
+    let bytes = format_byte_size(plan.download_bytes());
+    let _ = writeln!(text, "\nstaged {}: {count}, {bytes}", name_plan(plan, details));
     let reboot = plan.packages_needing_reboot().join(", ");
     let reboot = (!reboot.is_empty()).then(|| format!("a reboot is expected because of {reboot}"));
     let mut notes = describe_consequences(plan, details);
     notes.splice(plan.removes.len()..plan.removes.len(), reboot);
     notes.into_iter().fold(text, |text, note| text + &note + "\n")
+}
+
+/// Returns the plan's short id, and its release if it has one.
+fn name_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> String {
+    match details.and_then(|details| details.release.as_ref()) {
+        Some(version) => format!("{} of release {version}", plan.id.short()),
+        None => plan.id.short().to_owned(),
+    }
 }
 
 /// Returns a sentence for each thing that the update does besides upgrading, beginning with its removals.
@@ -137,15 +139,13 @@ pub(super) fn format_image_plan(
     image: &SystemImage,
     details: Option<&StagedPlanDetails>,
 ) -> String {
-    let release = details.and_then(|details| details.release.as_ref());
-    let release_suffix =
-        release.map(|version| format!(" of release {version}")).unwrap_or_default();
     let slot = details.and_then(|details| details.slot);
     let slot = slot.map(|slot| format!(", in slot {slot}")).unwrap_or_default();
-    let (id, summary, size) = (plan.id.short(), plan.summary(), format_byte_size(image.size));
+    let (name, summary, size) =
+        (name_plan(plan, details), plan.summary(), format_byte_size(image.size));
     let digest = image.sha256.get(..12).unwrap_or(&image.sha256);
     format!(
-        "staged {id}{release_suffix}: {summary} ({digest}), {size}{slot}; the next update cycle boots it on trial\n"
+        "staged {name}: {summary} ({digest}), {size}{slot}; the next update cycle boots it on trial\n"
     )
 }
 

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use jiff::Timestamp;
-use lockkeeper_api::agent::{AcceptedFailuresDoc, AgentStatusDoc, LockGroupDoc, QueuedNodeDoc};
+use lockkeeper_api::agent::{AcceptedFailuresDoc, AgentStatusDoc, LockGroupDoc};
 use lockkeeper_core::{
     cycle::{explain::AgentExplanation, progress::UpdateTaskProgress, verdict::Verdict},
     lock::history::LockHistoryEntry,
@@ -55,19 +55,9 @@ pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> S
     let mut text = format_slot_counts(lock);
     if !lock.holders.is_empty() {
         let rows = lock.holders.iter().map(|h| {
-            let phase = if h.overdue {
-                format!("{} (overdue)", dash_if_empty(&h.phase))
-            } else {
-                h.phase.clone()
-            };
-            [
-                h.node.as_str(),
-                &h.name,
-                &format_time_ago(h.since, now),
-                dash_if_empty(&phase),
-                &h.reason,
-            ]
-            .map(str::to_owned)
+            let overdue = if h.overdue { " (overdue)" } else { "" };
+            let phase = format!("{}{overdue}", dash_if_empty(&h.phase));
+            [&h.node, &h.name, &format_time_ago(h.since, now), &phase, &h.reason].map(String::clone)
         });
         text.push('\n');
         text.push_str(&format_table(["MACHINE ID", "NODE", "SINCE", "PHASE", "REASON"], rows));
@@ -120,17 +110,12 @@ pub fn format_group_locks(locks: &[LockGroupDoc], now: Timestamp, target: &str) 
     match locks {
         [] => "no group has been used yet\n".to_owned(),
         [group_lock] => format_group(group_lock),
-        several => several
-            .iter()
-            .map(|group_lock| {
-                format!(
-                    "Group: {}\n{}",
-                    sanitize_to_one_line(&group_lock.group),
-                    format_group(group_lock)
-                )
-            })
-            .collect::<Vec<_>>()
-            .join("\n"),
+        several => {
+            let with_heading = |lock: &LockGroupDoc| {
+                format!("Group: {}\n{}", sanitize_to_one_line(&lock.group), format_group(lock))
+            };
+            several.iter().map(with_heading).collect::<Vec<_>>().join("\n")
+        }
     }
 }
 
@@ -183,24 +168,22 @@ pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
 /// Formats the output of `rebootctl queue`.
 #[must_use]
 pub fn format_lock_queues(locks: &[LockGroupDoc]) -> String {
-    let rows = locks.iter().flat_map(|lock| {
-        let row = |(position, ticket): (usize, &QueuedNodeDoc)| {
-            [&lock.group, &(position + 1).to_string(), &ticket.node, &ticket.name, &ticket.reason]
-                .map(String::clone)
-        };
-        lock.queue.iter().enumerate().map(row).collect::<Vec<_>>()
-    });
-    let rows: Vec<_> = rows.collect();
-    if rows.is_empty() {
-        let unseen = !locks.is_empty() && locks.iter().all(is_lock_state_unknown);
-        let text = if unseen {
+    if locks.iter().all(|lock| lock.queue.is_empty()) {
+        let is_unseen = !locks.is_empty() && locks.iter().all(is_lock_state_unknown);
+        let text = if is_unseen {
             "the lock server does not expose its queue"
         } else {
             "no machine is waiting"
         };
         return format!("{text}\n");
     }
-    format_table(["GROUP", "PLACE", "MACHINE ID", "NODE", "REASON"], rows.into_iter())
+    let rows = locks.iter().flat_map(|lock| {
+        lock.queue.iter().enumerate().map(move |(index, ticket)| {
+            [&lock.group, &(index + 1).to_string(), &ticket.node, &ticket.name, &ticket.reason]
+                .map(String::clone)
+        })
+    });
+    format_table(["GROUP", "PLACE", "MACHINE ID", "NODE", "REASON"], rows)
 }
 
 /// Formats the output of `rebootctl history`.
