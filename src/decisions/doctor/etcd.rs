@@ -112,7 +112,7 @@ fn quorum_unknown_finding(etcdctl: &str, cluster: &EtcdCluster) -> DoctorFinding
         descriptions.join("; ")
     );
     let members = cluster.voters().filter(|member| member.status.is_err());
-    let inspect = members.map(|m| format!("systemctl status etcd  # on {}", etcd_member_host(m)));
+    let inspect = members.map(service_status_command);
     finding(FindingCode::QuorumUnknown, text)
         .with_commands(inspect)
         .with_commands([format!("{etcdctl} endpoint health  # on a machine that reaches them all")])
@@ -209,7 +209,7 @@ fn member_health_unknown_finding(etcdctl: &str, member: &EtcdMember, why: &str) 
     );
     finding(FindingCode::MemberUnseen, text).with_commands([
         format!("{etcdctl} endpoint health  # does it reject other clients, too?"),
-        format!("systemctl status etcd  # on {}", etcd_member_host(member)),
+        service_status_command(member),
     ])
 }
 
@@ -226,7 +226,7 @@ fn unresponsive_member_finding(
         member.display_name(),
         if member.id == 0 { String::new() } else { format!(" (id {:x})", member.id) }
     );
-    let inspect = format!("systemctl status etcd  # on {}", etcd_member_host(member));
+    let inspect = service_status_command(member);
     let found = finding(FindingCode::MemberSilent, text).with_commands([inspect]);
     if !removable {
         return found;
@@ -267,24 +267,18 @@ fn etcd_learner_finding(
     problem: Option<&str>,
 ) -> DoctorFinding {
     let title = member.display_name();
-    match problem {
-        None => {
-            finding(FindingCode::Learner, format!("etcd member {title} is a learner: it follows and has no vote"))
-                .with_commands([format!(
-                    "{etcdctl} member promote {:x}  # gives it a vote",
-                    member.id
-                )])
-        }
-        Some(why) => finding(FindingCode::LearnerIll,
-            format!(
-                "etcd member {title} is a learner and is unhealthy: {why}; this does not block reboots"
-            ),
-        )
-        .with_commands([
-            format!("systemctl status etcd  # on {}", etcd_member_host(member)),
-            format!("{etcdctl} member remove {:x}  # if it is not wanted", member.id),
-        ]),
-    }
+    let Some(why) = problem else {
+        let text = format!("etcd member {title} is a learner: it follows and has no vote");
+        let promote = format!("{etcdctl} member promote {:x}  # gives it a vote", member.id);
+        return finding(FindingCode::Learner, text).with_commands([promote]);
+    };
+    let text = format!(
+        "etcd member {title} is a learner and is unhealthy: {why}; this does not block reboots"
+    );
+    finding(FindingCode::LearnerIll, text).with_commands([
+        service_status_command(member),
+        format!("{etcdctl} member remove {:x}  # if it is not wanted", member.id),
+    ])
 }
 
 /// Warns of configured endpoints that lead to no member. Endpoints of known members are skipped,
@@ -298,7 +292,7 @@ fn diagnose_etcd_endpoints(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
         let text = format!("a configured endpoint leads to no member of this etcd: {why}");
         Some(
             finding(FindingCode::EndpointDead, text)
-                .with_commands(["rebootctl config show --origin".to_owned()]),
+                .with_commands(["rebootctl config show --origin"]),
         )
     })
     .collect()
@@ -308,25 +302,26 @@ fn etcd_alarm_finding(etcdctl: &str, cluster: &EtcdCluster, raised: &EtcdAlarm) 
     let description = cluster.alarm_fault(raised).to_string();
     let disarm = format!("{etcdctl} alarm disarm");
     match raised.kind.as_str() {
-        "NOSPACE" => finding(FindingCode::AlarmNoSpace,
-            format!(
+        "NOSPACE" => {
+            let text = format!(
                 "{description}: its database has reached the quota, and etcd accepts no writes until the alarm is \
                     disarmed, even after space is freed. To prevent this, set ETCD_AUTO_COMPACTION_RETENTION=1h, \
                     and a larger ETCD_QUOTA_BACKEND_BYTES if needed"
-            ),
-        )
-        .with_commands(etcd_compaction_commands(etcdctl).into_iter().chain([disarm])),
-        "CORRUPT" => finding(FindingCode::AlarmCorrupt,
-            format!("{description}: its data differs from that of the other members"),
-        )
-        .with_commands([
-            format!(
+            );
+            finding(FindingCode::AlarmNoSpace, text)
+                .with_commands(etcd_compaction_commands(etcdctl))
+                .with_commands([disarm])
+        }
+        "CORRUPT" => {
+            let text = format!("{description}: its data differs from that of the other members");
+            let remove = format!(
                 "{etcdctl} member remove {:x}  # then add it again with an empty data directory",
                 raised.member
-            ),
-            disarm,
-        ]),
-        _ => finding(FindingCode::Alarm, description).with_commands([format!("{etcdctl} alarm list"), disarm]),
+            );
+            finding(FindingCode::AlarmCorrupt, text).with_commands([remove, disarm])
+        }
+        _ => finding(FindingCode::Alarm, description)
+            .with_commands([format!("{etcdctl} alarm list"), disarm]),
     }
 }
 
@@ -363,7 +358,7 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
         );
         findings.push(
             finding(FindingCode::VersionsMixed, text)
-                .with_commands(["apt install etcd-server  # on each".to_owned()]),
+                .with_commands(["apt install etcd-server  # on each"]),
         );
     }
     findings
@@ -441,26 +436,26 @@ fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<Do
     let voters = cluster.voters().count();
     let add_member = || member_add_command(etcdctl, "NAME", "http://HOST:2380");
     match voters {
-        1 => Some(finding(FindingCode::OneMember,
-            "etcd has one member: while its machine reboots, no machine can take or release a slot, which is \
-                safe; if its disk is lost, so is the lock (it can be set up again, empty)",
-        )),
-// A learner is the third member already, and its own finding says how to promote it.
-2 if cluster.members.len() > voters => None,
-        2 => Some(
-            finding(FindingCode::TwoMembers,
-                "etcd has two voting members and needs both: while either machine reboots, no machine can take \
-                    or release a slot, which is safe; but if either is permanently lost, so is the quorum. A third \
-                    member, however small, fixes that; a single member is no worse than two",
-            )
-            .with_commands([add_member()]),
-        ),
-        4 | 6 | 8 => Some(
-            finding(FindingCode::EvenVoters,
-                format!("etcd has {voters} voting members, which tolerate no more failures than {}", voters - 1),
-            )
-            .with_commands([add_member()]),
-        ),
+        1 => {
+            let text = "etcd has one member: while its machine reboots, no machine can take or release a slot, which is \
+                safe; if its disk is lost, so is the lock (it can be set up again, empty)";
+            Some(finding(FindingCode::OneMember, text))
+        }
+        // A learner is the third member already, and its own finding says how to promote it.
+        2 if cluster.members.len() > voters => None,
+        2 => {
+            let text = "etcd has two voting members and needs both: while either machine reboots, no machine can take \
+                or release a slot, which is safe; but if either is permanently lost, so is the quorum. A third \
+                member, however small, fixes that; a single member is no worse than two";
+            Some(finding(FindingCode::TwoMembers, text).with_commands([add_member()]))
+        }
+        4 | 6 | 8 => {
+            let text = format!(
+                "etcd has {voters} voting members, which tolerate no more failures than {}",
+                voters - 1
+            );
+            Some(finding(FindingCode::EvenVoters, text).with_commands([add_member()]))
+        }
         _ => None,
     }
 }
@@ -470,7 +465,7 @@ fn diagnose_local_etcd_member(cluster: &EtcdCluster) -> Option<DoctorFinding> {
     if let Err(why) = cluster.has_local_member() {
         let text = format!("{why}; until that is known this machine does not reboot");
         return Some(finding(FindingCode::PlaceUnknown, text).with_commands([
-            "getent hosts HOST  # make the name resolve here, or have the member advertise an IP address".to_owned(),
+            "getent hosts HOST  # make the name resolve here, or have the member advertise an IP address",
         ]));
     }
     let here: Vec<&EtcdMember> = cluster.voters().filter(|member| member.is_local()).collect();
@@ -507,6 +502,10 @@ fn etcd_healthy_finding(cluster: &EtcdCluster) -> DoctorFinding {
             cluster.quorum_size()
         ),
     )
+}
+
+fn service_status_command(member: &EtcdMember) -> String {
+    format!("systemctl status etcd  # on {}", etcd_member_host(member))
 }
 
 /// Names the machine on which `member` runs, for the `# on …` comment of a suggested command.

@@ -65,6 +65,13 @@ pub struct DoctorMachineFacts {
     pub workloads_at_risk: Vec<String>,
 }
 
+impl DoctorMachineFacts {
+    /// Returns whether the configured strategy lets lockkeeper change the machine.
+    pub(super) const fn is_enabled(&self) -> bool {
+        matches!(self.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet))
+    }
+}
+
 /// The configured update strategy, reduced to the cases that `doctor` distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateStrategyKind {

@@ -14,14 +14,17 @@ pub struct DoctorFinding {
     pub text: Reason,
     /// The shell commands that fix the problem, in order, with a comment where one is needed.
     pub commands: Vec<String>,
-    /// An incident tells this, so a person need not read it again.
+    /// An incident says the same, so the terminal does not print this finding.
     #[serde(skip)]
     pub is_told: bool,
 }
 
 impl DoctorFinding {
-    pub(super) fn with_commands(mut self, commands: impl IntoIterator<Item = String>) -> Self {
-        self.commands.extend(commands);
+    pub(super) fn with_commands(
+        mut self,
+        commands: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        self.commands.extend(commands.into_iter().map(Into::into));
         self
     }
 
@@ -30,6 +33,7 @@ impl DoctorFinding {
     }
 }
 
+/// Returns a finding with the default severity of its `code`, and no commands.
 pub(super) fn finding(code: FindingCode, text: impl Into<Reason>) -> DoctorFinding {
     DoctorFinding {
         severity: code.severity(),

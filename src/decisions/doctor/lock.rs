@@ -46,15 +46,10 @@ fn diagnose_lock_group(
     group: &str,
     view: &LockGroupView,
 ) -> Vec<DoctorFinding> {
-    let mut findings = Vec::new();
-    findings.extend(
-        view.slots
-            .halts()
-            .map(|halt| group_halt_finding(group, halt, &rebootctl_group_options(store, group))),
-    );
+    let target = rebootctl_group_options(store, group);
+    let halts = view.slots.halts().map(|halt| group_halt_finding(group, halt, &target));
     let holders = view.slots.holders.iter();
-    findings.extend(holders.filter_map(|holder| diagnose_slot_holder(store, group, holder)));
-    findings
+    halts.chain(holders.filter_map(|holder| diagnose_slot_holder(store, group, holder))).collect()
 }
 
 /// Returns the finding for a halt. `target` holds the `rebootctl` options that select the store and

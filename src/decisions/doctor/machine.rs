@@ -47,7 +47,7 @@ pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<Doctor
     .chain(machine.workloads_at_risk.iter().map(workload_at_risk_finding))
     .collect();
     if findings.is_empty() {
-        let version = machine.agent.as_ref().map_or("", |agent| &agent.version);
+        let version = agent_facts.map_or("", |agent| &agent.version);
         return vec![finding(
             FindingCode::MachineWell,
             format!("the agent (version {version}) runs and this machine's clock is synchronised"),
@@ -60,7 +60,7 @@ fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFindin
     match &machine.mode {
         Err(why) => Some(
             finding(FindingCode::ConfigurationBad, format!("the configuration has errors: {why}"))
-                .with_commands(["rebootctl config check".to_owned()]),
+                .with_commands(["rebootctl config check"]),
         ),
         Ok(UpdateStrategyKind::Off) => Some(finding(
             FindingCode::StrategyOff,
@@ -75,21 +75,15 @@ fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFindin
 }
 
 fn diagnose_agent(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
-    match &machine.agent {
-        Err(why) => Some(
-            finding(FindingCode::AgentSilent,
-                format!(
-                    "lockkeeperd does not respond: {why}; this machine is not updated, and a cycle that it has begun does not end"
-                ),
-            )
-            .with_commands([
-                "systemctl status lockkeeperd".to_owned(),
-                "journalctl -u lockkeeperd -n 50".to_owned(),
-                "systemctl enable --now lockkeeperd".to_owned(),
-            ]),
-        ),
-        Ok(_) => None,
-    }
+    let why = machine.agent.as_ref().err()?;
+    let text = format!(
+        "lockkeeperd does not respond: {why}; this machine is not updated, and a cycle that it has begun does not end"
+    );
+    Some(finding(FindingCode::AgentSilent, text).with_commands([
+        "systemctl status lockkeeperd",
+        "journalctl -u lockkeeperd -n 50",
+        "systemctl enable --now lockkeeperd",
+    ]))
 }
 
 fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -101,10 +95,7 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
                 "this machine's clock is not synchronised: the lock does not depend on it, but \
                  maintenance windows, freeze dates and certificates do",
             )
-            .with_commands([
-                "timedatectl set-ntp true".to_owned(),
-                "timedatectl timesync-status".to_owned(),
-            ]),
+            .with_commands(["timedatectl set-ntp true", "timedatectl timesync-status"]),
         ),
         Err(why) => Some(finding(
             FindingCode::ClockUnknown,
@@ -116,19 +107,17 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
 /// Suggests a rehearsal if lockkeeper has never rebooted this machine. Services that do not survive
 /// a reboot should be found by day, not during the first update that needs one.
 fn never_rebooted_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
-    let is_enabled =
-        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
     let never = machine.agent.as_ref().is_ok_and(|agent| agent.never_rebooted);
     let text = "lockkeeper has never rebooted this machine, so it is not known yet whether everything comes back by itself";
-    let rehearse = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
-    (is_enabled && never)
+    let rehearse = "rebootctl rehearse  # a reboot in its turn, without an update";
+    (machine.is_enabled() && never)
         .then(|| finding(FindingCode::NeverRebooted, text).with_commands([rehearse]))
 }
 
 fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let sentences = machine.unrunnable_checks.join("; ");
     let text = format!("{sentences}; no update starts here until that is fixed");
-    let inspect = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
+    let inspect = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d";
     (!machine.unrunnable_checks.is_empty())
         .then(|| finding(FindingCode::CheckCannotRun, text).with_commands([inspect]))
 }
@@ -136,7 +125,7 @@ fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<Doct
 fn unrunnable_hooks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let sentences = machine.unrunnable_hooks.join("; ");
     let text = format!("{sentences}; a hook that cannot be run counts as failed");
-    let inspect = "rebootctl hooks    # lists all hooks".to_owned();
+    let inspect = "rebootctl hooks    # lists all hooks";
     (!machine.unrunnable_hooks.is_empty())
         .then(|| finding(FindingCode::HookCannotRun, text).with_commands([inspect]))
 }
@@ -150,12 +139,12 @@ fn executor_dir_symlink_finding(machine: &DoctorMachineFacts) -> Option<DoctorFi
         "echo \"$folder /var/lib/lockkeeper-executor none bind 0 0\" >> /etc/fstab",
         "mount /var/lib/lockkeeper-executor",
     ];
-    Some(finding(FindingCode::FolderMoved, text).with_commands(commands.map(str::to_owned)))
+    Some(finding(FindingCode::FolderMoved, text).with_commands(commands))
 }
 
 fn volatile_root_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = machine.volatile_root.as_ref()?;
-    let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
+    let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg";
     Some(finding(FindingCode::RootForgets, text).with_commands([inspect]))
 }
 
@@ -170,15 +159,14 @@ pub fn describe_passphrase(volume: &str) -> String {
 fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = describe_passphrase(machine.passphrase.as_ref()?);
     Some(
-        finding(FindingCode::BootPassphrase, text)
-            .with_commands(["rebootctl init --reboot never".to_owned()]),
+        finding(FindingCode::BootPassphrase, text).with_commands(["rebootctl init --reboot never"]),
     )
 }
 
 fn ignored_outages_finding() -> DoctorFinding {
     let text = "this machine takes its turn even if it is the last of its group that works; to prevent that, \
     set `keep_majority = true` under `[fleet]` in /etc/lockkeeper/lockkeeper.toml on each machine";
-    finding(FindingCode::IgnoresOutages, text.to_owned())
+    finding(FindingCode::IgnoresOutages, text)
 }
 
 fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -191,14 +179,13 @@ fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
 }
 
 fn unusable_file_finding(sentence: &String) -> DoctorFinding {
-    finding(FindingCode::FileUnusable, sentence)
-        .with_commands(["rebootctl config check".to_owned()])
+    finding(FindingCode::FileUnusable, sentence).with_commands(["rebootctl config check"])
 }
 
 fn credential_denied_finding(file: &str) -> DoctorFinding {
     let text =
         format!("you may not read {file}, so only the agent's view of the lock was examined");
-    finding(FindingCode::EtcdNotExamined, text).with_commands(["sudo rebootctl doctor".to_owned()])
+    finding(FindingCode::EtcdNotExamined, text).with_commands(["sudo rebootctl doctor"])
 }
 
 fn kernel_origin_excluded_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -215,25 +202,24 @@ fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFin
     );
     let text =
         format!("if the staged update fails, these packages cannot be rolled back: {packages}");
-    let inspect = "rebootctl plan    # lists all of them".to_owned();
+    let inspect = "rebootctl plan    # lists all of them";
     (!packages.is_empty()).then(|| finding(FindingCode::NoRollback, text).with_commands([inspect]))
 }
 
 fn failing_health_check_finding(sentence: &String) -> DoctorFinding {
     let text =
         format!("{sentence}; because it already fails, it is ignored when an update is verified");
-    let inspect = "rebootctl config check  # is the check configured as intended?".to_owned();
+    let inspect = "rebootctl config check  # is the check configured as intended?";
     finding(FindingCode::CheckFails, text).with_commands([inspect])
 }
 
 fn workload_at_risk_finding(sentence: &String) -> DoctorFinding {
-    let inspect = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
+    let inspect = "rebootctl workloads    # shows what a reboot does to each workload";
     finding(FindingCode::WorkloadAtRisk, sentence).with_commands([inspect])
 }
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::{FindingSeverity, facts::DoctorAgentFacts, testing::healthy_machine_facts};
 
@@ -295,7 +281,6 @@ mod tests {
         assert_finding("no-rollback", Warning, |facts| {
             facts.without_rollback.push("web 1: it is half installed".into());
         });
-
         assert_finding("clock-unsynchronised", Warning, |facts| {
             facts.clock_synchronised = Ok(false);
         });

@@ -9,7 +9,7 @@ pub fn add_notification_problem_findings(findings: &mut Vec<DoctorFinding>, prob
     let command = "rebootctl notify --test   # if the hub sends: lockkeeper-hub --notify-test";
     findings.extend(problems.iter().map(|problem| {
         finding(FindingCode::NotifyFailed, format!("{problem}; delivery will be retried"))
-            .with_commands([command.to_owned()])
+            .with_commands([command])
     }));
 }
 
@@ -18,5 +18,5 @@ pub fn add_no_messages_finding(findings: &mut Vec<DoctorFinding>) {
     let text = "no messages are set up, so alarms go only to the login message, the journal and root's mail";
     let command =
         "rebootctl init --mail ADDRESS  # or --webhook URL; with a hub, set [notify] in hub.toml";
-    findings.push(finding(FindingCode::NoMessages, text).with_commands([command.to_owned()]));
+    findings.push(finding(FindingCode::NoMessages, text).with_commands([command]));
 }

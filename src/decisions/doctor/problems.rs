@@ -1,7 +1,8 @@
 //! `doctor` findings for the [incidents](lockkeeper_fleet::incidents), and for the verdicts that are only notes.
 
+use jiff::Timestamp;
 use lockkeeper_conditions::{
-    condition::{Ending, Level},
+    condition::{Condition, Ending, Level},
     findings::{FindingCode, FindingSeverity},
 };
 use lockkeeper_core::{
@@ -19,18 +20,19 @@ use super::finding::{DoctorFinding, finding};
 /// Adds what the hub has said about its clients' rights.
 pub fn add_hub_findings(findings: &mut Vec<DoctorFinding>, warnings: &[HubWarning]) {
     findings.extend(warnings.iter().map(|HubWarning { text, command }| {
-        finding(FindingCode::HubRights, text).with_commands([command.clone()])
+        finding(FindingCode::HubRights, text).with_commands([command])
     }));
 }
 
+/// Returns the finding for a verdict that needs an administrator, but is too minor to be an incident.
 pub(super) fn note_finding(verdict: &Verdict) -> Option<DoctorFinding> {
     let code = verdict.known_code()?;
     if code == VerdictCode::DownWithoutSlot {
-        let better = "rebootctl reboot --now  # next time, instead of `reboot`".to_owned();
+        let better = "rebootctl reboot --now  # next time, instead of `reboot`";
         return Some(finding(FindingCode::DownWithoutSlot, &verdict.text).with_commands([better]));
     }
-    let (Level::Note, Ending::Person(advice, command)) =
-        (code.condition().level, code.condition().ending)
+    let Condition { level: Level::Note, ending: Ending::Person(advice, command), .. } =
+        code.condition()
     else {
         return None;
     };
@@ -41,23 +43,17 @@ pub(super) fn note_finding(verdict: &Verdict) -> Option<DoctorFinding> {
     )
 }
 
-fn verdict_finding(
-    code: VerdictCode,
-    text: &Reason,
-    since: Option<jiff::Timestamp>,
-) -> DoctorFinding {
-    let found = finding(
-        FindingCode::NoUpdates,
-        text.clone().and(since.map(|since| format!(", since {since}")).unwrap_or_default()),
-    );
-    let has_own_code = !matches!(code, VerdictCode::CheckFailed | VerdictCode::StageFailed);
-    DoctorFinding {
-        code: if has_own_code { code.code().to_owned() } else { found.code.clone() },
-        ..found
+/// Returns a finding with the code of the verdict. A failed check or staging has the code `no-updates`.
+fn verdict_finding(code: VerdictCode, text: &Reason, since: Option<Timestamp>) -> DoctorFinding {
+    let since = since.map(|since| format!(", since {since}")).unwrap_or_default();
+    let found = finding(FindingCode::NoUpdates, text.clone().and(since));
+    match code {
+        VerdictCode::CheckFailed | VerdictCode::StageFailed => found,
+        _ => DoctorFinding { code: code.code().to_owned(), ..found },
     }
 }
 
-/// Returns how bad `incident` is for `doctor` on the machine `own`. What needs nobody is never trouble.
+/// Returns the severity of `incident` for `doctor` on the machine with the id `own`.
 #[must_use]
 pub fn severity_of(incident: &Incident<'_>, own: Option<&str>) -> FindingSeverity {
     let mut machines = incident.problems().flat_map(|problem| &problem.machines);
@@ -72,12 +68,12 @@ pub fn severity_of(incident: &Incident<'_>, own: Option<&str>) -> FindingSeverit
     }
 }
 
-/// Returns whether `found`, which a look at the lock has yielded, says the same as `problem`.
-fn is_about(found: &DoctorFinding, problem: &Problem<'_>) -> bool {
-    let names = || problem.machines.iter().any(|machine| found.text.contains(machine.name));
+/// Returns whether `found`, a finding about the lock or the configuration, says the same as `problem`.
+fn is_same_problem(found: &DoctorFinding, problem: &Problem<'_>) -> bool {
+    let names_machine = || problem.machines.iter().any(|machine| found.text.contains(machine.name));
     match problem.kind {
         ProblemKind::Halted => {
-            found.code == "halted"
+            found.code == FindingCode::Halted.code()
                 && problem
                     .group
                     .is_some_and(|group| found.text.starts_with(&format!("group {group} ")))
@@ -85,17 +81,32 @@ fn is_about(found: &DoctorFinding, problem: &Problem<'_>) -> bool {
                     found.text.contains(by.split([':', ' ']).next().unwrap_or_default())
                 })
         }
-        ProblemKind::Down | ProblemKind::NotBack => found.code.starts_with("holder-") && names(),
+        ProblemKind::Down | ProblemKind::NotBack => {
+            found.code.starts_with("holder-") && names_machine()
+        }
         ProblemKind::Blocked => {
             problem.verdict == Some(VerdictCode::ConfigurationPending)
                 && found.code == FindingCode::ConfigurationBad.code()
         }
-        ProblemKind::NotReporting => found.code == "node-silent" && names(),
+        ProblemKind::NotReporting => {
+            found.code == FindingCode::NodeSilent.code() && names_machine()
+        }
         _ => false,
     }
 }
 
-/// Adds the `incidents`. The verdicts of the machine `own`, and halts, have findings with their own codes.
+/// Returns the finding for a `problem` that has no more specific one. `detail` describes it.
+fn problem_finding(problem: &Problem<'_>, detail: &Reason) -> DoctorFinding {
+    let code = match problem.kind {
+        ProblemKind::Halted => FindingCode::Halted,
+        _ => FindingCode::FleetProblem,
+    };
+    let since = problem.since.map(|since| format!(" since {since}")).unwrap_or_default();
+    finding(code, detail.after(format!("{}{since}: ", problem.headline())))
+}
+
+/// Puts a finding for each problem of the `incidents` before the `findings`, unless one of them covers it
+/// already. A verdict of the machine with the id `own` keeps its code.
 pub fn add_incident_findings(
     findings: &mut Vec<DoctorFinding>,
     incidents: &[Incident<'_>],
@@ -114,7 +125,7 @@ pub fn add_incident_findings(
             |found| DoctorFinding { severity, commands: commands.clone(), is_told: true, ..found };
         for problem in incident.problems() {
             let mut is_reported = false;
-            for found in findings.iter_mut().filter(|found| is_about(found, problem)) {
+            for found in findings.iter_mut().filter(|found| is_same_problem(found, problem)) {
                 (found.is_told, is_reported) = (true, true);
                 if problem.kind == ProblemKind::Halted && step.action != Some("resume") {
                     found.commands.clone_from(&commands);
@@ -123,7 +134,7 @@ pub fn add_incident_findings(
             let (mine, others): (Vec<_>, Vec<_>) =
                 problem.machines.iter().partition(|one| Some(one.id) == own);
             let verdict =
-                problem.verdict.or((problem.subject.is_some()).then_some(VerdictCode::Quarantined));
+                problem.verdict.or(problem.subject.is_some().then_some(VerdictCode::Quarantined));
             let text = |own: &Reason| {
                 if problem.text.is_empty() { own.clone() } else { problem.text.clone() }
             };
@@ -132,19 +143,9 @@ pub fn add_incident_findings(
                 is_reported |= others.is_empty();
             }
             if !is_reported {
-                let code = if problem.kind == ProblemKind::Halted {
-                    FindingCode::Halted
-                } else {
-                    FindingCode::FleetProblem
-                };
-                let since =
-                    problem.since.map(|since| format!(" since {since}")).unwrap_or_default();
                 let first =
                     others.first().or(mine.first()).map(|one| one.text.clone()).unwrap_or_default();
-                added.push(told(finding(
-                    code,
-                    text(&first).after(format!("{}{since}: ", problem.headline())),
-                )));
+                added.push(told(problem_finding(problem, &text(&first))));
             }
         }
     }

@@ -17,8 +17,7 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
             return vec![finding(FindingCode::NeighboursUnknown, text)];
         }
     };
-    let is_enabled =
-        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
+    let is_enabled = machine.is_enabled();
     // While lockkeeper is off, another updater is welcome, so report it only as a note.
     let adjust_severity = |finding: DoctorFinding| {
         let severity = if is_enabled { finding.severity } else { FindingSeverity::Note };
@@ -42,8 +41,8 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
 fn no_updater_finding() -> DoctorFinding {
     let text = "nothing installs updates here: unattended-upgrades was disabled in favour of lockkeeper, whose strategy is \"off\"";
     finding(FindingCode::NobodyUpdates, text).with_commands([
-        "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else".to_owned(),
-        "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again".to_owned(),
+        "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else",
+        "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again",
     ])
 }
 
@@ -67,7 +66,7 @@ fn diagnose_unattended_upgrades(
     let dry_run = "rebootctl migrate unattended-upgrades --dry-run  # shows its settings, and which have no equivalent";
     let switch = "rebootctl migrate unattended-upgrades --switch-over";
     let commands = [Some(dry_run), is_enabled.then_some(switch)];
-    Some(finding.with_commands(commands.into_iter().flatten().map(str::to_owned)))
+    Some(finding.with_commands(commands.into_iter().flatten()))
 }
 
 fn diagnose_cron_apt(activity: CronAptActivity) -> Option<DoctorFinding> {
@@ -100,7 +99,7 @@ fn snap_refresh_finding() -> DoctorFinding {
     let text = "snapd refreshes the snaps of this machine, and restarts their services, without a slot \
                 and outside the windows";
     finding(FindingCode::SnapsRefresh, text).with_commands([
-        "rebootctl init --snaps lockkeeper  # refreshes them in this machine's turn".to_owned(),
+        "rebootctl init --snaps lockkeeper  # refreshes them in this machine's turn",
     ])
 }
 
