@@ -48,9 +48,12 @@ pub(super) enum Change {
     Group(String, SemaphoreAdminOp),
     Quarantine(QuarantineChange),
     Setting(SharedSetting),
-    /// Has the setting as the page has read it, and what is left of it.
-    ShortenSetting(SharedSetting, SharedSetting),
-    /// Has a node id.
+    /// Replaces the setting `old` with `rest`, which lacks one freeze. Fails if `old` has changed meanwhile.
+    EndFreeze {
+        old: SharedSetting,
+        rest: SharedSetting,
+    },
+    /// Deletes the record of the machine with this id.
     Forget(String),
 }
 
@@ -71,12 +74,13 @@ pub(super) struct Proposal<'a> {
     pub changes: Vec<Change>,
 }
 
+/// The input from which a [`Proposal`] is made.
 pub(super) struct Request<'a> {
     pub fleet: &'a Fleet,
     pub settings: &'a SharedSettings,
     pub fields: &'a Fields,
     /// The one group in the fields, or else all that have a machine or a lock.
-    pub groups: Vec<&'a str>,
+    groups: Vec<&'a str>,
     /// Names those groups.
     pub scope: String,
     pub by: Author,
@@ -107,13 +111,14 @@ pub(super) fn offer(
 
 pub(super) fn describe_order(order: &FleetOrder) -> String {
     match order.machine.as_ref().map(|machine| &machine.action) {
-        Some(MachineAction::Apply) => return "update one machine".to_owned(),
-        Some(MachineAction::Reboot) => return "reboot one machine".to_owned(),
-        Some(MachineAction::Rollback(_)) => return "roll back one machine".to_owned(),
-        None if order.is_reboot() => return "reboot".to_owned(),
-        None => {}
+        Some(MachineAction::Apply) => "update one machine".to_owned(),
+        Some(MachineAction::Reboot) => "reboot one machine".to_owned(),
+        Some(MachineAction::Rollback(_)) => "roll back one machine".to_owned(),
+        None if order.is_reboot() => "reboot".to_owned(),
+        None => {
+            format!("install {}", abbreviated_list(order.packages.iter().map(String::as_str), 50))
+        }
     }
-    format!("install {}", abbreviated_list(order.packages.iter().map(String::as_str), 50))
 }
 
 impl<'a> Proposal<'a> {
@@ -440,8 +445,8 @@ async fn apply(
         Change::Setting(setting) => {
             return handler.read_or_change_settings(Some(setting), &login.caller).await.map(drop);
         }
-        // Setting the rest would keep a freeze that is in effect.
-        Change::ShortenSetting(old, rest) => {
+        // An ordinary change of the setting would keep a freeze that is in effect.
+        Change::EndFreeze { old, rest } => {
             let shorten = |all: &mut SharedSettings| {
                 if all.values.contains(&old) && all.apply(&rest).is_ok() {
                     return Ok(());

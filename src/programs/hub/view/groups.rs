@@ -22,7 +22,7 @@ use super::{
 #[derive(Default)]
 pub(super) struct GroupRow {
     pub machines: usize,
-    /// How many of them are in a freeze now, also by their own settings.
+    /// The number of machines that are in a freeze now, whether it is shared or their own.
     pub frozen: usize,
     windows: BTreeSet<String>,
 }
@@ -31,7 +31,7 @@ pub(super) struct GroupRow {
 pub(super) struct Freeze {
     pub id: String,
     pub text: String,
-    /// The setting without it.
+    /// The setting that holds this freeze, with the freeze removed.
     rest: SharedSetting,
 }
 
@@ -43,12 +43,14 @@ impl GroupRow {
             let is_frozen = schedule.is_some_and(|own| {
                 own.freezes.iter().any(|(from, to)| (*from..*to).contains(&frame.now.as_second()))
             });
+            let window = frame.next_window(machine);
             for group in machine.groups() {
                 let row = rows.entry(group.as_str()).or_default();
-                (row.machines, row.frozen) =
-                    (row.machines + 1, row.frozen + usize::from(is_frozen));
-                row.windows
-                    .extend(Some(frame.next_window(machine)).filter(|window| !window.is_empty()));
+                row.machines += 1;
+                row.frozen += usize::from(is_frozen);
+                if !window.is_empty() {
+                    row.windows.insert(window.clone());
+                }
             }
         }
         rows
@@ -60,7 +62,7 @@ impl GroupRow {
 }
 
 impl Freeze {
-    /// Returns those that have not ended by `now` in every time zone.
+    /// Returns the freezes that have not ended yet in the last time zone, UTC-12.
     pub(super) fn all(settings: &SharedSettings, now: jiff::Timestamp) -> Vec<Self> {
         let today = jiff::tz::TimeZone::fixed(jiff::tz::offset(-12)).to_datetime(now).date();
         let current =
@@ -98,9 +100,8 @@ impl<'a> Request<'a> {
             check_shared_setting(setting, Path::new("/"))
                 .map_err(|why| format!("Nothing was changed: {why}."))?;
         }
-        if Freeze::all(&SharedSettings { values: vec![new], ..SharedSettings::default() }, self.now)
-            .is_empty()
-        {
+        let only_new = SharedSettings { values: vec![new], ..SharedSettings::default() };
+        if Freeze::all(&only_new, self.now).is_empty() {
             return Err("These days have passed.".to_owned());
         }
         Ok(Proposal {
@@ -127,7 +128,7 @@ impl<'a> Request<'a> {
             explanation: "The machines take their turns again in their windows. Other freezes stay.",
             details: vec![text],
             notice: "The freeze has ended.",
-            changes: Vec::from_iter(old.map(|old| Change::ShortenSetting(old.clone(), rest))),
+            changes: Vec::from_iter(old.map(|old| Change::EndFreeze { old: old.clone(), rest })),
             ..Proposal::default()
         }
     }

@@ -5,6 +5,7 @@ use lockkeeper_core::lock::{
     change::SemaphoreAdminOp,
     order::{FleetOrder, MachineAction, MachineOrder},
 };
+use lockkeeper_fleet::{overview::FleetMachine, record::NodeUpdateStatus};
 
 use super::actions::{Change, Proposal, Request, describe_order};
 
@@ -12,16 +13,32 @@ use super::actions::{Change, Proposal, Request, describe_order};
 pub(super) const MACHINE_ACTIONS: [&str; 4] = ["apply", "restart", "rollback", "forget"];
 /// A machine that has not taken its order by then would surprise whoever gave it.
 const ORDER_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
+/// For this long, the order for one machine is not replaced by the next, unless it has been taken.
+const TIME_TO_TAKE_ORDER: SignedDuration = SignedDuration::from_mins(3);
 
 impl<'a> Request<'a> {
+    /// Returns the machine `node`, its report and the group that stores its orders, if it would take one.
+    fn find_orderable_machine(
+        &self,
+        node: &str,
+    ) -> Option<(&'a FleetMachine, &'a NodeUpdateStatus, &'a String)> {
+        let machine = self.fleet.machines.get(node)?;
+        let report = machine.report()?;
+        let group = report.groups.first()?;
+        (machine.silent_secs.is_none() && report.takes_orders).then_some((machine, report, group))
+    }
+
+    /// Returns whether `order` is a recent order for one machine that has not taken it yet.
+    fn is_waiting_to_be_taken(&self, order: &FleetOrder) -> bool {
+        let machine = order.machine.as_ref().and_then(|only| self.fleet.machines.get(&only.node));
+        let Some(report) = machine.and_then(FleetMachine::report) else { return false };
+        self.now.duration_since(order.id) < TIME_TO_TAKE_ORDER
+            && report.order.as_ref().is_none_or(|taken| taken.order != Some(order.id))
+    }
+
     pub(super) fn order_machine(&self, action: &str) -> Result<Proposal<'a>, String> {
         let node = self.fields.get("id");
-        let machine = self.fleet.machines.get(node).filter(|machine| machine.silent_secs.is_none());
-        let report =
-            machine.and_then(|machine| machine.report()).filter(|report| report.takes_orders);
-        let (Some(machine), Some((report, group))) =
-            (machine, report.and_then(|report| Some((report, report.groups.first()?))))
-        else {
+        let Some((machine, report, group)) = self.find_orderable_machine(node) else {
             return Err("This machine does not report, or takes no orders.".to_owned());
         };
         let (name, phase) = (&machine.record.name, &*machine.record.phase);
@@ -60,30 +77,20 @@ impl<'a> Request<'a> {
             _ => return Err(format!("{name} has no such update.")),
         };
         let standing = self.fleet.groups.get(group).and_then(|view| view.slots.order.as_deref());
-        let replaced = standing.filter(|order| order.expires > self.now && order.machine.is_none());
+        let standing = standing.filter(|order| order.expires > self.now);
+        // A group holds only one order.
+        if standing.is_some_and(|order| self.is_waiting_to_be_taken(order)) {
+            return Err(format!(
+                "A machine of group {group} has not taken its order yet. That takes a minute."
+            ));
+        }
+        let replaced = standing.filter(|order| order.machine.is_none());
         let expires = self.now.checked_add(ORDER_LIFETIME).unwrap_or(self.now);
         let order = FleetOrder::for_machine(
             MachineOrder { node: node.to_owned(), action },
             self.now,
             expires,
         );
-        // A group holds one order, so that of another machine must have been taken.
-        let is_untaken = |order: &FleetOrder| {
-            let other = order
-                .machine
-                .as_ref()
-                .and_then(|other| self.fleet.machines.get(&other.node)?.report());
-            order.expires > self.now
-                && other.is_some_and(|other| {
-                    other.order.as_ref().is_none_or(|own| own.order != Some(order.id))
-                })
-                && self.now.duration_since(order.id) < SignedDuration::from_mins(3)
-        };
-        if standing.is_some_and(is_untaken) {
-            return Err(format!(
-                "A machine of group {group} has not taken its order yet. That takes a minute."
-            ));
-        }
         Ok(Proposal {
             label,
             title: format!("{verb} {name}"),
@@ -102,14 +109,14 @@ impl<'a> Request<'a> {
         let id = self.fields.get("id");
         let machine = self.fleet.machines.get(id).filter(|machine| machine.silent_secs.is_some());
         let Some(machine) = machine else { return Proposal::default() };
-        let mut slots = self.unlock();
-        slots.changes.push(Change::Forget(id.to_owned()));
+        let mut unlock = self.unlock();
+        unlock.changes.push(Change::Forget(id.to_owned()));
         Proposal {
             label: "Forget it",
             title: format!("Forget {}", machine.record.name),
             explanation: "Do this only if the machine is gone for good. Nobody waits for it any more, or watches its updates. It comes back if it reports again.",
             notice: "The machine is forgotten.",
-            ..slots
+            ..unlock
         }
     }
 }

@@ -137,7 +137,7 @@ pub(super) struct UpdatesPage<'a> {
     unknown: Vec<MachineName<'a>>,
     /// The host name, if the list is that of one machine.
     machine: Option<&'a str>,
-    /// An order would be refused.
+    /// A group is halted, so an order to install would be refused.
     is_halted: bool,
 }
 
@@ -195,19 +195,19 @@ impl<'a> UpdatesPage<'a> {
         names.truncate(MAX_NAMES_IN_ORDER);
         Some((label, action_link("install", &[("package", &names.join(" "))])))
     }
-}
 
-/// Returns the label and the link of each action on a pending version.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "a template passes references")]
-fn actions_on(source: &PendingSource<'_>, is_halted: &bool) -> Vec<(&'static str, String)> {
-    let version = [("package", &*source.named.name), ("version", &source.named.version)];
-    let install = (source.can_be_ordered() && !is_halted)
-        .then(|| ("Install now", action_link("install", &[("package", source.name_in_order())])));
-    let quarantine = match source.entry {
-        Some(entry) => ("Lift quarantine", action_link("lift", &[("entry", &entry.id)])),
-        None => ("Quarantine", action_link("quarantine", &version)),
-    };
-    install.into_iter().chain([quarantine]).collect()
+    /// Returns the label and the link of each action on a pending version.
+    fn actions_on(&self, source: &PendingSource<'_>) -> Vec<(&'static str, String)> {
+        let version = [("package", &*source.named.name), ("version", &source.named.version)];
+        let install = (source.can_be_ordered() && !self.is_halted).then(|| {
+            ("Install now", action_link("install", &[("package", source.name_in_order())]))
+        });
+        let quarantine = match source.entry {
+            Some(entry) => ("Lift quarantine", action_link("lift", &[("entry", &entry.id)])),
+            None => ("Quarantine", action_link("quarantine", &version)),
+        };
+        install.into_iter().chain([quarantine]).collect()
+    }
 }
 
 fn describe_obstacle(obstacle: &Obstacle) -> String {

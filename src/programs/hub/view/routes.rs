@@ -22,7 +22,8 @@ use super::{
     query::PageQuery,
     responses::{PageError, PageResponse, TEXT_CONTENT_TYPE, html, redirect, respond, with_header},
     sessions::{
-        FORM_COOKIE, Login, SESSION_COOKIE, cookie, new_scope, session_cookies, without_scope,
+        FORM_COOKIE, Login, SESSION_COOKIE, cookie, new_login_directory, session_cookies,
+        strip_login_directory,
     },
     viewer::CachedFleetReader,
 };
@@ -67,7 +68,7 @@ pub(crate) async fn serve_page_or_metrics(
     let hub_zone = config::system_time_zone(Path::new("/")).zone;
     let zone = cookie(&head.headers, ZONE_COOKIE).and_then(|name| TimeZone::get(name).ok());
     let now = clock::wall_clock_now();
-    let path = without_scope(head.uri.path());
+    let path = strip_login_directory(head.uri.path());
     let shows_notice = path == "/";
     let frame = Frame {
         path: path.to_owned(),
@@ -158,7 +159,7 @@ impl Visit<'_> {
     /// Each form leads to a new directory, because another application may have chosen the present one.
     fn login_form(&self, status: StatusCode, problem: &str) -> Result<PageResponse, PageError> {
         let up = if self.frame.path == self.head.uri.path() { "" } else { "../" };
-        let action = &format!("{up}{}/login", new_scope().map_err(cannot_log_in)?);
+        let action = &format!("{up}{}/login", new_login_directory().map_err(cannot_log_in)?);
         Ok(html(status, &LoginPage { frame: &self.frame, problem, action }))
     }
 
@@ -184,10 +185,8 @@ impl Visit<'_> {
         let id = sessions.begin(caller, form.get("name"), self.frame.now).map_err(cannot_log_in)?;
         let is_secure = self.secrets.tls.is_some()
             || self.head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-        let cookies = session_cookies(&id, is_secure);
-        Ok(cookies
-            .iter()
-            .fold(redirect("./"), |response, one| with_header(response, SET_COOKIE, one)))
+        let [session, marker] = session_cookies(&id, is_secure);
+        Ok(with_header(with_header(redirect("./"), SET_COOKIE, &session), SET_COOKIE, &marker))
     }
 
     fn administrator(&self) -> Result<&Login, PageError> {

@@ -26,7 +26,7 @@ use crate::{
 pub(super) const SESSION_COOKIE: &str = "lockkeeper-session";
 /// Marks a browser that should get the login form. It has no secret, so it covers the whole host.
 pub(super) const FORM_COOKIE: &str = "lockkeeper-form";
-const SCOPE_PREFIX: &str = "s-";
+const LOGIN_DIRECTORY_PREFIX: &str = "s-";
 const SESSIONS_SCHEMA: u32 = 1;
 const SESSION_LIFETIME: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// One more login ends the oldest session of the same password.
@@ -172,15 +172,15 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     pairs.find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Returns a new directory for a login. Cookies ignore ports, so only a path that no other application on the
-/// host knows keeps the cookie from it.
-pub(super) fn new_scope() -> Result<String, NodeError> {
-    Ok(format!("{SCOPE_PREFIX}{}", random_hex_nonce()?))
+/// Returns a random URL directory for a login. Browsers send a cookie to every port of a host, so only a
+/// secret path keeps the session's cookie from other applications there.
+pub(super) fn new_login_directory() -> Result<String, NodeError> {
+    Ok(format!("{LOGIN_DIRECTORY_PREFIX}{}", random_hex_nonce()?))
 }
 
 /// Returns `path` without the directory of a login.
-pub(super) fn without_scope(path: &str) -> &str {
-    let rest = path.strip_prefix('/').and_then(|rest| rest.strip_prefix(SCOPE_PREFIX));
+pub(super) fn strip_login_directory(path: &str) -> &str {
+    let rest = path.strip_prefix('/').and_then(|rest| rest.strip_prefix(LOGIN_DIRECTORY_PREFIX));
     let rest = rest.map(|rest| rest.trim_start_matches(|letter: char| letter.is_ascii_hexdigit()));
     rest.filter(|rest| rest.starts_with('/')).unwrap_or(path)
 }
