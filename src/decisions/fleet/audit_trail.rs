@@ -57,7 +57,7 @@ impl AuditEvent {
         Self { is_routine, ..Self::new(entry.at, &entry.by, what, reason) }
     }
 
-    /// The same for a single machine, whose administrator knows of no slots or groups.
+    /// Like [`Self::from_lock`], but for a standalone machine, so it mentions no slots or groups.
     #[must_use]
     pub fn from_own_lock(entry: &LockHistoryEntry) -> Self {
         use LockHistoryAction as Action;

@@ -48,7 +48,7 @@ pub struct Fleet {
     /// What the hub finds unsafe about its clients' rights, for `rebootctl doctor`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hub_warnings: Vec<HubWarning>,
-    /// This is one machine with a lock of its own, to whose administrator groups and slots mean nothing.
+    /// The fleet is one machine with a local lock, so texts do not mention groups or slots.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_standalone: bool,
 }

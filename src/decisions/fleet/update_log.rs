@@ -51,7 +51,7 @@ pub struct UpdateLogEntry {
     pub undone: Option<Timestamp>,
 }
 
-/// Takes the fixes out of the entries whose update a later cycle has rolled back.
+/// Marks the entries whose update a later cycle has rolled back, and clears their CVEs.
 #[derive(Debug, Default)]
 pub struct Rollbacks(BTreeMap<PlanId, Timestamp>);
 

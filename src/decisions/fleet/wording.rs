@@ -151,16 +151,15 @@ impl UpdateLogEntry {
             (CycleKind::Update, [_, ..]) => counted(count, "package"),
             (kind, _) => format!("{} ({})", kind.name(), self.subject),
         };
-        let security = match self.packages.iter().filter(|package| package.security).count() {
+        let remark = match self.packages.iter().filter(|package| package.security).count() {
+            _ if self.undone.is_some() => ", later rolled back".to_owned(),
             0 => String::new(),
-            // They come first, so more of them may have been omitted.
+            // Security updates come first, so more of them may have been omitted.
             all if all == self.packages.len() && all < count => ", some for security".to_owned(),
             some => format!(", {some} for security"),
         };
         let has_rebooted = self.rebooted && self.kind != CycleKind::Reboot;
-        let security =
-            if self.undone.is_some() { ", later rolled back".to_owned() } else { security };
-        format!("{what}{security}{}", if has_rebooted { ", rebooted" } else { "" })
+        format!("{what}{remark}{}", if has_rebooted { ", rebooted" } else { "" })
     }
 
     /// Groups the packages that have changed alike, as those of one source do.

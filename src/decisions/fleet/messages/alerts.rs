@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     reason::Reason,
-    text::sanitize_and_truncate_line,
+    text::{counted, sanitize_and_truncate_line},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -18,15 +18,17 @@ use crate::{
     problems::{Problem, ProblemKind, Severity},
 };
 
+const PROBLEM_IS_GONE: &str = "No machine has this problem any more.";
+
 /// The incidents that have been notified, by the id of the problem with which they opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredReportedProblems")]
-pub(crate) struct ReportedProblems {
-    open: BTreeMap<String, ReportedProblem>,
+#[serde(from = "StoredReportedIncidents")]
+pub(crate) struct ReportedIncidents {
+    open: BTreeMap<String, ReportedIncident>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ReportedProblem {
+struct ReportedIncident {
     kind: ProblemKind,
     severity: Severity,
     /// The machines or the group, as the last subject named them.
@@ -35,7 +37,8 @@ struct ReportedProblem {
     machines: BTreeSet<u32>,
     /// Tells a new halt of the same group from the reported one.
     halted_at: Option<Timestamp>,
-    /// Finds the incident again when its problems change. Versions before 0.4 notified each problem, and have none.
+    /// Identifies the incident while its problems change. Empty if a version before 0.4, which notified each
+    /// problem, has stored it.
     #[serde(default)]
     causes: BTreeSet<String>,
     /// Hashes of the commands that were advised.
@@ -43,7 +46,7 @@ struct ReportedProblem {
     commands: BTreeSet<u32>,
     #[serde(default)]
     alarm: bool,
-    /// It was notified as over, and what is left of it needs nobody.
+    /// The incident was notified as over, and its remaining problems need no administrator.
     #[serde(default)]
     is_closed: bool,
 }
@@ -51,18 +54,18 @@ struct ReportedProblem {
 /// The stored form, with the fields in which earlier versions kept four kinds of problem.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct StoredReportedProblems {
-    open: BTreeMap<String, ReportedProblem>,
+struct StoredReportedIncidents {
+    open: BTreeMap<String, ReportedIncident>,
     missing: BTreeMap<String, String>,
     halts: BTreeMap<String, Timestamp>,
     unchecked: BTreeSet<String>,
     stalled: BTreeSet<String>,
 }
 
-impl From<StoredReportedProblems> for ReportedProblems {
-    fn from(stored: StoredReportedProblems) -> Self {
-        let StoredReportedProblems { mut open, missing, halts, unchecked, stalled } = stored;
-        let problem = |kind, names: &str, machines: BTreeSet<u32>| ReportedProblem {
+impl From<StoredReportedIncidents> for ReportedIncidents {
+    fn from(stored: StoredReportedIncidents) -> Self {
+        let StoredReportedIncidents { mut open, missing, halts, unchecked, stalled } = stored;
+        let problem = |kind, names: &str, machines: BTreeSet<u32>| ReportedIncident {
             kind,
             severity: if kind == ProblemKind::NotBack {
                 Severity::Critical
@@ -90,11 +93,11 @@ impl From<StoredReportedProblems> for ReportedProblems {
             let halt = problem(ProblemKind::Halted, &group, BTreeSet::new());
             open.insert(
                 format!("halted/{group}"),
-                ReportedProblem { halted_at: Some(since), ..halt },
+                ReportedIncident { halted_at: Some(since), ..halt },
             );
         }
         if !unchecked.is_empty() {
-            let names = lockkeeper_core::text::counted(unchecked.len(), "machine");
+            let names = counted(unchecked.len(), "machine");
             let machines = unchecked.iter().map(|node| short_hash(node)).collect();
             open.insert("unchecked".to_owned(), problem(ProblemKind::Unchecked, &names, machines));
         }
@@ -130,7 +133,7 @@ fn cause_keys(incident: &Incident<'_>) -> BTreeSet<String> {
     keys.collect()
 }
 
-impl ReportedProblem {
+impl ReportedIncident {
     fn new(incident: &Incident<'_>, lead: &Problem<'_>) -> Self {
         // A halt and a quarantined version are notified once, however many machines they reach.
         let own = incident
@@ -139,7 +142,6 @@ impl ReportedProblem {
             .filter(|cause| cause.kind != ProblemKind::Halted && cause.subject.is_none());
         let machines =
             own.flat_map(|cause| &cause.machines).filter(|one| one.severity > Severity::Info);
-        let is_halt = lead.kind == ProblemKind::Halted;
         let step = Some(&incident.step).filter(|step| step.needs_person());
         Self {
             // Version 0.2 may be the fleet's next sender, and cannot read a kind that it does not know.
@@ -155,7 +157,7 @@ impl ReportedProblem {
                 _ => lead.names(),
             },
             machines: machines.map(|machine| short_hash(machine.id)).collect(),
-            halted_at: lead.since.filter(|_| is_halt),
+            halted_at: lead.since.filter(|_| lead.kind == ProblemKind::Halted),
             causes: cause_keys(incident),
             commands: step.map(|step| short_hash(&step.command)).into_iter().collect(),
             alarm: incident.is_alarm(),
@@ -164,7 +166,8 @@ impl ReportedProblem {
     }
 
     fn is_worse_than(&self, known: &Self) -> bool {
-        (self.severity > known.severity || self.alarm && !known.alarm)
+        self.severity > known.severity
+            || (self.alarm && !known.alarm)
             || !self.machines.is_subset(&known.machines)
             || !self.commands.is_subset(&known.commands)
     }
@@ -175,7 +178,7 @@ impl ReportedProblem {
     }
 }
 
-impl ReportedProblems {
+impl ReportedIncidents {
     /// Returns the notifications that are due, and notes their incidents as reported.
     pub fn take_due_notifications(
         &mut self,
@@ -194,19 +197,19 @@ impl ReportedProblems {
         let mut taken: BTreeSet<_> = known.iter().flatten().map(|(id, _)| id.clone()).collect();
         for (incident, known) in incidents.iter().zip(known) {
             let Some(lead) = incident.lead() else { continue };
-            let mut current = ReportedProblem::new(incident, lead);
-            // The result of a rollback is worth the few minutes that it takes.
+            let mut current = ReportedIncident::new(incident, lead);
+            // Unless it is critical, wait for the result of a running rollback.
             let is_due = lead.severity == Severity::Critical
                 || (lead.severity > Severity::Info && !incident.is_pending);
             let Some((id, mut known)) = known else {
-                let is_reported_singly = |problem: &Problem<'_>| {
+                let is_reported_by_old_version = |problem: &Problem<'_>| {
                     before.get(&problem.id).is_some_and(|old| {
                         old.causes.is_empty()
                             && old.halted_at.is_none_or(|at| Some(at) == problem.since)
                             && current.severity <= old.severity
                     })
                 };
-                if is_due && !incident.problems().any(is_reported_singly) {
+                if is_due && !incident.problems().any(is_reported_by_old_version) {
                     let id = if taken.insert(lead.id.clone()) {
                         lead.id.clone()
                     } else {
@@ -232,23 +235,22 @@ impl ReportedProblems {
                             .map(|line| sanitize_and_truncate_line(&line, 500)),
                     );
                     due.push(closing);
-                    known =
-                        ReportedProblem { severity: Severity::Warning, is_closed: true, ..current };
+                    known = ReportedIncident {
+                        severity: Severity::Warning,
+                        is_closed: true,
+                        ..current
+                    };
                 }
             } else if is_due && current.is_worse_than(&known) {
                 due.push(opening_notification(incident, lead, &id, now));
                 current.commands.append(&mut known.commands);
-                // Whoever has heard of it at its worst also hears of its end.
-                let is_worst = known.is_closed || current.severity >= known.severity;
-                known = if is_worst {
-                    current
+                // Keep the highest severity, so that the closing message reaches the same destinations.
+                if known.is_closed || current.severity >= known.severity {
+                    known = current;
                 } else {
-                    ReportedProblem {
-                        machines: current.machines,
-                        commands: current.commands,
-                        ..known
-                    }
-                };
+                    known.machines = current.machines;
+                    known.commands = current.commands;
+                }
             } else if is_due {
                 known.machines = current.machines;
             }
@@ -293,12 +295,13 @@ fn opening_notification(
         reasons.chain(incident.effects.clone()).chain(since).chain([incident.step.to_string()]);
     let about =
         NotifiedProblem { id: id.to_owned(), severity: lead.severity, status: ProblemStatus::Open };
-    let place = lead
-        .machines
-        .first()
-        .filter(|one| !incident.headline.contains(one.name) && incident.entry.is_none());
-    let subject = place
-        .map_or(incident.headline.clone(), |one| format!("{}: {}", incident.headline, one.name));
+    let headline = &incident.headline;
+    let subject = match lead.machines.first() {
+        Some(first) if incident.entry.is_none() && !headline.contains(first.name) => {
+            format!("{headline}: {}", first.name)
+        }
+        _ => headline.clone(),
+    };
     Notification {
         problem: Some(about),
         ..Notification::new(lead.kind.code(), now, &subject, lines)
@@ -310,10 +313,10 @@ fn opening_notification(
 fn closing_notification(
     fleet: &Fleet,
     id: &str,
-    reported: &ReportedProblem,
+    reported: &ReportedIncident,
     now: Timestamp,
 ) -> Option<Notification> {
-    let ReportedProblem { kind, names, severity, machines, .. } = reported;
+    let ReportedIncident { kind, names, severity, machines, .. } = reported;
     let is_own = |node: &str| machines.contains(&short_hash(node));
     let own: Vec<_> = fleet
         .machines
@@ -352,17 +355,12 @@ fn closing_notification(
             };
             ("resolved", format!("{title}: {names}"), line.to_owned())
         }
+        ProblemKind::Blocked => {
+            ("resolved", format!("Resolved: {names}"), PROBLEM_IS_GONE.to_owned())
+        }
         _ => {
-            let title = if *kind == ProblemKind::Blocked {
-                String::new()
-            } else {
-                format!("{}: ", kind.condition().title())
-            };
-            (
-                "resolved",
-                format!("Resolved: {title}{names}"),
-                "No machine has this problem any more.".to_owned(),
-            )
+            let title = kind.condition().title();
+            ("resolved", format!("Resolved: {title}: {names}"), PROBLEM_IS_GONE.to_owned())
         }
     };
     let about =

@@ -10,7 +10,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    alerts::ReportedProblems,
+    alerts::ReportedIncidents,
     digest::{DigestCycles, DigestSchedule, EmptyDigestPolicy, build_digest_notification},
     message::Notification,
 };
@@ -27,6 +27,7 @@ pub const OUTBOX_SCHEMA: u32 = 1;
 const MAX_QUEUED_NOTIFICATIONS: usize = 200;
 /// A notification that was refused this often is dropped once the receiver accepts a later one.
 const MAX_REFUSALS: u8 = 3;
+/// The most problems that a failed ping names.
 const MAX_ALARMS: usize = 50;
 
 /// A transport through which notifications reach administrators.
@@ -128,7 +129,7 @@ pub enum DeliveryFault {
 #[serde(default)]
 pub struct NotificationOutbox {
     schema: u32,
-    reported: ReportedProblems,
+    reported: ReportedIncidents,
     last_digest: Option<Timestamp>,
     waiting: BTreeMap<String, VecDeque<Notification>>,
     /// For each failing destination, the time of its first failure and its latest error.
