@@ -107,13 +107,16 @@ def rollback_is_tried_again(lab: Lab, node: Node) -> None:
     until("the rollback has failed", lambda: "`rebootctl rollback`" in verdicts(node).get("failed", ""), 60, 0.5, node.explain)
     assert "the update failed" in node.rebootctl("status", "--brief", check=False).stdout
     [allow] = re.findall("`(rebootctl allow .*)`", verdicts(node)["denied"])
+    # This check finds 4.0 installed, which must not end the entry of 3.0.
+    node.rebootctl("check", check=False)
     node.script(allow)
     assert f"{APP} 4.0\n" not in node.rebootctl("quarantine").stdout
     node.rebootctl("quarantine", "add", f"{APP}=4.0", "--reason", "it does fail")
     node.script(f"rm {REFUSES}")
     node.rebootctl("rollback", "--yes", "--wait")
     assert on(node, "1.0", [APP]), node.versions([APP])
-    assert f"{APP} 4.0 stays quarantined" in node.rebootctl("resume").stdout
+    resumed = node.rebootctl("resume").stdout
+    assert all(f"{APP} {version} stays quarantined" in resumed for version in ("3.0", "4.0")), resumed
 
 
 def repair_hangs(lab: Lab, node: Node) -> None:

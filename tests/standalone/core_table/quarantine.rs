@@ -338,3 +338,15 @@ fn earlier_denial_is_not_reported_for_another_quarantined_version() {
         assert_eq!(explain_agent_state(&state, &policy("web-1"), at).verdict.code, "quarantined");
     }
 }
+
+#[test]
+fn the_versions_of_a_failed_machine_end_no_entry() {
+    let superseded = || Event::QuarantineSuperseded([entry_for_plan(1).id].into());
+    let [(_, failed), ..] = states(now(NIGHT, 0));
+    for (state, is_counted) in [(failed, false), (staged_state(now(NIGHT, 0)), true)] {
+        let mut agent = Agent { state, policy: policy("web-1"), now: now(NIGHT, 0) };
+        agent.send(superseded());
+
+        assert_eq!(agent.state.quarantine.superseded.len(), usize::from(is_counted));
+    }
+}

@@ -137,6 +137,8 @@ impl<'a> StateMachine<'a> {
                 self.state.quarantine.observe_store(stored, &self.policy.node);
             }
             Event::QuarantineLifted(lift) => self.lift_quarantine(&lift),
+            // A failed machine checks too, but its newer versions may yet be rolled back.
+            Event::QuarantineSuperseded(_) if self.state.phase.job_holding_slot().is_some() => {}
             Event::QuarantineSuperseded(entries) => self.state.quarantine.superseded = entries,
             Event::QuarantineInstalled(entries) => self.note_installed_entries(&entries),
             Event::ServicesStopped(names) => self.note_stopped_services(&names),
