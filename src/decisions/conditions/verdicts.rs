@@ -149,7 +149,8 @@ verdict_codes! {
     /// Nothing of that release is installed until you run `rebootctl allow` with its codename, to
     /// confirm that the upgrade is complete. See
     /// [packages](packages.md#an-upgrade-to-the-next-release).
-    NewRelease = "new-release", Stuck, "a release upgrade is under way";
+    NewRelease = "new-release", Stuck, "a release upgrade is under way",
+        not(&[UpToDate, Counted]);
     /// A reboot is needed, and waits for [its own times](reboots.md#when-the-machine-reboots), for
     /// you, or for the end of [Livepatch](kernels.md#livepatch)'s cover.
     RebootPending = "reboot-pending", Note, "reboot pending",

@@ -86,6 +86,10 @@ fn load_broken_sources(layout: &SystemPathLayout) -> BrokenSources {
         .unwrap_or_default()
 }
 
+pub(super) fn broken_source_urls(layout: &SystemPathLayout) -> impl Iterator<Item = String> {
+    load_broken_sources(layout).sources.into_keys()
+}
+
 /// Returns a verdict for each broken source that the last refresh skipped.
 pub(super) fn broken_source_verdicts(layout: &SystemPathLayout) -> Vec<Verdict> {
     let note = |SourceFailure { since, entry: (file, _), why }| {

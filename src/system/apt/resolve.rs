@@ -6,16 +6,19 @@ use jiff::tz::TimeZone;
 use lockkeeper_config::settings::{PhasedUpdatePolicy, UnusedPolicy};
 use lockkeeper_core::{
     change::Change,
-    cycle::verdict::{Verdict, VerdictCode},
+    cycle::verdict::{NO_ALLOWED_ARCHIVE, Verdict, VerdictCode},
     error::format_error_chain,
-    packages::plan::{PackageChange, Plan},
+    packages::{
+        kept_back::KeepBackCode,
+        plan::{PackageChange, Plan},
+    },
 };
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{ResolvedUpdates, SelectionCriteria};
 use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 
 use super::{
-    AptError,
+    AptError, broken_sources,
     kept_back::reasons,
     named,
     releases::PolicyTable,
@@ -60,20 +63,27 @@ pub async fn resolve_plan(
     Ok(ResolvedUpdates { plan: Some(rest), kept_back: [whole.kept_back, later].concat(), ..whole })
 }
 
-/// Warns if the machine's archives can bring it no fixes, or, while it `is_idle`, no updates at all.
+/// Warns if the machine's archives can bring it no fixes, or, while it `is_idle`, no updates at all. An archive
+/// that is broken has a verdict of its own.
 async fn warn_of_missing_archives(
     layout: &SystemPathLayout,
     rules: &PackageSelectionRules,
     is_idle: bool,
-) -> Result<Option<Verdict>, AptError> {
+) -> Result<Vec<Verdict>, AptError> {
     let archives = releases::query_configured_archives(layout).await?;
     let archives: Vec<_> = archives.into_values().collect();
-    if is_idle
-        && !archives.is_empty()
-        && !archives.iter().any(|own| rules.allows_archive(&own.release))
+    let has_allowed = archives.iter().any(|own| rules.allows_archive(&own.release));
+    if broken_sources::broken_source_urls(layout)
+        .any(|url| !has_allowed || url.contains("security"))
     {
+        return Ok(Vec::new());
+    }
+    if is_idle && !archives.is_empty() && !has_allowed {
         let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
-        return Ok(Some(Verdict::new(VerdictCode::UpdateWaits, text)));
+        return Ok(vec![
+            Verdict::new(VerdictCode::UpdateWaits, text),
+            Verdict::new(VerdictCode::NoSecuritySource, NO_ALLOWED_ARCHIVE),
+        ]);
     }
     let table = layout.path_under_root("usr/share/distro-info").join(rules.support_table_name());
     let (support, today) = (
@@ -81,7 +91,7 @@ async fn warn_of_missing_archives(
         TimeZone::UTC.to_datetime(clock::wall_clock_now()).date(),
     );
     let missing = rules.missing_security_source(&archives, &support, today);
-    Ok(missing.map(|text| Verdict::new(VerdictCode::NoSecuritySource, text)))
+    Ok(Vec::from_iter(missing.map(|text| Verdict::new(VerdictCode::NoSecuritySource, text))))
 }
 
 async fn resolve_under_rules(
@@ -132,12 +142,14 @@ async fn resolve_under_rules(
     });
     let too_young = too_young.collect();
     let kept_back = reasons::explain_kept_back(&search).await?;
-    // A channel's publisher chooses the versions.
-    let warning = match request.release {
-        None => warn_of_missing_archives(layout, rules, plan.is_none()).await?,
-        Some(_) => None,
+    // A channel's publisher chooses the versions, and a release upgrade changes the archives.
+    let is_upgrading = kept_back.iter().any(|kept| kept.why.code == KeepBackCode::NewRelease);
+    let warnings = if request.release.is_some() || is_upgrading {
+        Vec::new()
+    } else {
+        warn_of_missing_archives(layout, rules, plan.is_none()).await?
     };
-    let found = ResolvedUpdates { plan, kept_back, too_young, named: None, warning };
+    let found = ResolvedUpdates { plan, kept_back, too_young, named: None, warnings };
     if only.is_empty() {
         return Ok(found);
     }

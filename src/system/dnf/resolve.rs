@@ -68,7 +68,7 @@ pub async fn resolve_dnf_updates(
         plan,
         kept_back,
         named: None,
-        warning: None,
+        warnings: Vec::new(),
     })
 }
 

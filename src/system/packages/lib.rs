@@ -139,8 +139,8 @@ pub struct ResolvedUpdates {
     pub too_young: Vec<YoungVersion>,
     /// The matches of the package names, if the check was limited to some.
     pub named: Option<NamedPackages>,
-    /// Set if the settings let no update through at all.
-    pub warning: Option<Verdict>,
+    /// Why the archives bring no security fixes, or no updates at all.
+    pub warnings: Vec<Verdict>,
 }
 
 /// The state that a plan's packages must be in to count as healthy.

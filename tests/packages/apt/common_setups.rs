@@ -407,9 +407,13 @@ async fn a_machine_needs_the_security_archive_of_a_supported_release() {
     };
     let (of_other_release, own) = (archive("bullseye-security"), archive("bookworm-security"));
     host.system.add_source("old", &of_other_release);
-    host.system
-        .write("etc/apt/sources.list.d/broken.list", "deb file:/nowhere bookworm-security main\n");
-    assert!(missing().await.contains("bookworm-security"));
+    // A broken source is the one cause, if it is the security archive.
+    for (suite, is_missing) in [("bookworm-security", false), ("vendor", true)] {
+        let entry = format!("deb file:/nowhere {suite} main\n");
+        host.system.write("etc/apt/sources.list.d/broken.list", &entry);
+        assert_eq!(missing().await.contains("bookworm-security"), is_missing, "{suite}");
+        assert!(host.changes_and_warnings().await.1.concat().contains(suite));
+    }
     host.system.add_source("security", &own);
     assert_eq!(missing().await, "");
     for (priority, is_too_low) in [(-1, true), (50, true), (500, false)] {

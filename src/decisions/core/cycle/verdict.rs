@@ -9,6 +9,9 @@ use crate::reason::Reason;
 
 pub use lockkeeper_conditions::verdicts::VerdictCode;
 
+/// The text of `no-security-source` beside an `update-waits` that names the cause.
+pub const NO_ALLOWED_ARCHIVE: &str = "this machine uses no allowed archive";
+
 /// One reason why the agent is acting or waiting, as shown by the CLI, D-Bus and the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verdict {

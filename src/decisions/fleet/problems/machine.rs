@@ -8,7 +8,10 @@ use lockkeeper_conditions::{
     problems::{ProblemKind, Severity},
 };
 use lockkeeper_core::{
-    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
+    cycle::{
+        state::SERVICE_STATUS_IN_SERVICE,
+        verdict::{NO_ALLOWED_ARCHIVE, VerdictCode},
+    },
     reason::Reason,
     text::counted,
 };
@@ -196,6 +199,9 @@ fn find_blocking_verdicts<'a>(
         let Delays { listed, message, trouble } = code.condition().level.delays();
         let (kind, severity) = match code.problem_kind() {
             ProblemKind::Down => return None,
+            _ if code == VerdictCode::NoSecuritySource && text.contains(NO_ALLOWED_ARCHIVE) => {
+                return None;
+            }
             // Its step would cancel the cycle.
             _ if code == VerdictCode::RollbackRefused && machine.record.phase != "steady" => {
                 return None;

@@ -3,11 +3,7 @@
 use std::{collections::BTreeSet, ops::ControlFlow};
 
 use lockkeeper_api::executor::UpdateCheckReport;
-use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
-    error::format_error_chain,
-    packages::plan::Plan,
-};
+use lockkeeper_core::{error::format_error_chain, packages::plan::Plan};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{PackageError, ResolvedUpdates, SelectionCriteria, plans};
@@ -50,7 +46,7 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { mut plan, kept_back, named, warning, .. } = match by_image {
+    let ResolvedUpdates { mut plan, kept_back, named, warnings, .. } = match by_image {
         ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
         ControlFlow::Continue(()) => {
             resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
@@ -63,17 +59,7 @@ pub async fn check_for_package_updates(
     }
     let reboot = evidence::reboot_evidence(layout).await;
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();
-    match warning {
-        // Without any allowed archive there are no fixes either. A broken source may be the reason.
-        Some(warning) if warning.has_code(VerdictCode::UpdateWaits) => {
-            notes.extend(notes.is_empty().then_some(warning));
-            notes.push(Verdict::new(
-                VerdictCode::NoSecuritySource,
-                "this machine uses no allowed archive",
-            ));
-        }
-        warning => notes.extend(warning),
-    }
+    notes.extend(warnings);
     Ok(UpdateCheckReport {
         plan,
         kept_back,

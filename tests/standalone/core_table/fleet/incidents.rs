@@ -3,7 +3,7 @@
 use lockkeeper_core::{
     cycle::{
         recovery::{Recovery, WayOut},
-        verdict::{Verdict, VerdictCode},
+        verdict::{NO_ALLOWED_ARCHIVE, Verdict, VerdictCode},
     },
     lock::semaphore::GroupHalt,
     packages::version::NamedVersion,
@@ -261,4 +261,19 @@ fn a_restored_etcd_is_no_failed_update() {
     let mut fleet = Fleet::default();
     web_group(&mut fleet).slots.halt = Some(halt("the agents", NOON));
     assert!(told(&fleet)[0].starts_with("Updates of group web are halted by the agents"));
+}
+
+#[test]
+fn origins_that_match_no_archive_are_one_incident() {
+    let mut fleet = Fleet::default();
+    add_machine(&mut fleet, "a", |report| {
+        also(report, VerdictCode::UpdateWaits);
+        report.other_verdicts.push(Verdict::new(VerdictCode::NoSecuritySource, NO_ALLOWED_ARCHIVE));
+    });
+
+    assert!(
+        matches!(&told(&fleet)[..], [one] if one.starts_with("An update needs you: a")),
+        "{:?}",
+        told(&fleet)
+    );
 }
