@@ -96,6 +96,14 @@ pub struct AgentStatusDoc {
     pub locks: Vec<LockGroupDoc>,
 }
 
+impl AgentStatusDoc {
+    /// Returns whether the machine takes its turns with others, and not from a lock of its own.
+    #[must_use]
+    pub fn shares_lock(&self) -> bool {
+        !["off", "reboot"].contains(&self.strategy.as_str())
+    }
+}
+
 /// The reply to `UpdateLog`, which `rebootctl log --json` prints.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct UpdateLogDoc {

@@ -21,11 +21,6 @@ pub struct OwnMachine {
 }
 
 impl OwnMachine {
-    /// Returns whether the machine has a lock of its own.
-    pub(crate) fn is_standalone(&self) -> bool {
-        ["off", "reboot"].contains(&self.status.strategy.as_str())
-    }
-
     /// Returns a fleet of this machine, with the halts, the quarantine and the failed holders that concern it.
     #[must_use]
     pub fn as_fleet(&self) -> Fleet {
@@ -42,7 +37,7 @@ impl OwnMachine {
         (report.other_verdicts, report.verdict) = (whole.collect(), verdict.code.clone());
         let groups = locks.iter().map(|lock| (lock.group.clone(), view_of(lock))).collect();
         let mut fleet = Fleet::of_one((node, record), groups, self.quarantine.all());
-        fleet.is_standalone = self.is_standalone();
+        fleet.is_standalone = !self.status.shares_lock();
         for holder in
             locks.iter().flat_map(|lock| &lock.holders).filter(|holder| holder.phase == "failed")
         {

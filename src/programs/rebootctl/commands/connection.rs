@@ -42,15 +42,11 @@ pub enum LockConnection {
     Store(SlotStore),
 }
 
-pub(super) fn shares_lock(doc: &AgentStatusDoc) -> bool {
-    !["off", "reboot"].contains(&doc.strategy.as_str())
-}
-
 impl LockConnection {
     /// Returns the status of this machine, if it is the target and has a lock of its own.
     pub(super) async fn single_machine(&self) -> Option<AgentStatusDoc> {
         let Self::Agent = self else { return None };
-        fetch_local_agent_status().await.ok().filter(|doc| !shares_lock(doc))
+        fetch_local_agent_status().await.ok().filter(|doc| !doc.shares_lock())
     }
 
     /// Uses etcd directly if `--endpoint` is given, and the local agent otherwise.

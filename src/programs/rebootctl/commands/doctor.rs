@@ -105,7 +105,7 @@ pub async fn run_doctor_command(
             Some(fleet) => {
                 fleet.machines.extend(alone.machines.remove_entry(node).map(
                     |(id, mut machine)| {
-                        if own.is_standalone() {
+                        if !own.status.shares_lock() {
                             machine.record =
                                 NodeRecord::clone(&machine.record).without_slot().into();
                         }

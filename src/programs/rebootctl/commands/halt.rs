@@ -24,7 +24,6 @@ use lockkeeper_lock::etcd::EtcdConnectionSettings;
 use super::{
     connection::{
         DEFAULT_LOCK_GROUP, LockConnection, fetch_local_agent_status, format_etcd_options,
-        shares_lock,
     },
     lock::{admin_identity, build_admin_lock_change},
 };
@@ -301,7 +300,7 @@ pub(super) fn ensure_change_reaches_fleet(
     verb: &str,
     groups: &[String],
 ) -> Result<(), CliError> {
-    if shares_lock(doc) {
+    if doc.shares_lock() {
         return Ok(());
     }
     let loaded = config::load_config(std::path::Path::new("/")).ok();

@@ -63,7 +63,7 @@ async fn give_order(args: ApplyArgs) -> Result<u8, CliError> {
             "--withdraw needs --group or --fleet; on one machine, use `rebootctl cancel`",
         ));
     }
-    if ["off", "reboot"].contains(&&*fetch_local_agent_status().await?.strategy) {
+    if !fetch_local_agent_status().await?.shares_lock() {
         return Err(refusal(
             "this machine shares no lock: run the command on a machine of the fleet",
         ));

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use lockkeeper_api::rollback::RollbackPreview;
 
 use super::{
-    connection::{LockConnection, agent_control_proxy, fetch_local_agent_status, shares_lock},
+    connection::{LockConnection, agent_control_proxy, fetch_local_agent_status},
     quarantine,
     request::{RequestReport, report_request},
 };
@@ -116,7 +116,7 @@ async fn quarantine_if_wanted(
 
 async fn is_in_fleet() -> bool {
     let status = fetch_local_agent_status().await;
-    status.is_ok_and(|status| shares_lock(&status))
+    status.is_ok_and(|status| status.shares_lock())
         && LockConnection::Agent.fetch_quarantine().await.is_ok_and(|quarantine| quarantine.shared)
 }
 

@@ -160,7 +160,7 @@ impl Screen {
 
         let has_manual_slot =
             |lock: &&LockGroupDoc| !lock.holders.is_empty() && status.phase == "steady";
-        for lock in status.locks.iter().filter(|lock| !own.is_standalone() || has_manual_slot(lock))
+        for lock in status.locks.iter().filter(|lock| status.shares_lock() || has_manual_slot(lock))
         {
             self.lock(lock, status.locks.len() > 1);
         }
