@@ -107,6 +107,8 @@ def scenario(lab: Lab) -> None:
     for command in ("history", "log", "plan", "halt --reason again", "resume", "run -- true"):
         shown = terminal.run(admin.node, command)
         assert shown and not FLEET_WORDS.search(shown), (command, shown)
+    shown = terminal.run(admin.node, "halt --reason 'ask group default'")
+    assert "this machine is now halted" in shown and "ask group default" in shown, shown
 
 
 def halted_by_a_person(admin: Administrator, node: Node) -> None:

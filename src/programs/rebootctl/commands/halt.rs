@@ -119,6 +119,7 @@ pub async fn halt_lock_groups(
     };
     let op = SemaphoreAdminOp::Halt { halt: halt.clone(), for_secs };
     let (mut text, mut changed) = (String::new(), false);
+    let name = group_namer(&connection).await;
     for (group, before, after) in
         apply_op_to_each_lock_group(&connection, groups, op, reason).await?
     {
@@ -140,10 +141,10 @@ pub async fn halt_lock_groups(
         };
         if !before.halts().any(is_same) {
             changed = true;
-            let _ = writeln!(text, "group {group} is now halted {}", format_halt(&halt));
+            let _ = writeln!(text, "{} is now halted {}", name(&group), format_halt(&halt));
         }
         for old in before.halts().filter(|old| after.halts().any(|kept| kept == *old)) {
-            let _ = writeln!(text, "group {group} is already halted {}", format_halt(old));
+            let _ = writeln!(text, "{} is already halted {}", name(&group), format_halt(old));
         }
         if !after.halts().any(|kept| (&kept.by, &kept.reason) == (&halt.by, &halt.reason)) {
             eprintln!(
@@ -152,7 +153,7 @@ pub async fn halt_lock_groups(
             );
         }
     }
-    output.print_change(changed, &without_group_if_alone(&connection, text).await)
+    output.print_change(changed, &text)
 }
 
 /// Lifts a halt of the group given with `--group`, of all groups of the `fleet`, or else of this machine's.
@@ -175,20 +176,20 @@ pub async fn resume_lock_groups(
     };
     let changed =
         apply_op_to_each_lock_group(&connection, groups, SemaphoreAdminOp::Resume, reason).await?;
-    let mut text = String::new();
+    let (mut text, name) = (String::new(), group_namer(&connection).await);
     for (group, before, after) in &changed {
         if before.halt.is_none() {
-            let _ = writeln!(text, "group {group} was not halted");
+            let _ = writeln!(text, "{} was not halted", name(group));
         }
         for halt in before.halts().filter(|halt| after.halts().all(|kept| kept != *halt)) {
-            let _ = writeln!(text, "group {group}: lifted the halt {}", format_halt(halt));
+            let _ = writeln!(text, "{}: lifted the halt {}", name(group), format_halt(halt));
         }
     }
     let locks = changed.iter().map(|(_, _, after)| after).chain(&untouched);
     let remaining: Vec<_> =
         locks.flat_map(|lock| lock.halts().map(|halt| (&lock.group, halt))).collect();
     for (group, halt) in &remaining {
-        let _ = writeln!(text, "group {group} is still halted {}", format_halt(halt));
+        let _ = writeln!(text, "{} is still halted {}", name(group), format_halt(halt));
     }
     if remaining.iter().any(|(_, halt)| halt.by != Author::Hub) {
         text.push_str("to lift the next halt, repeat this command\n");
@@ -199,7 +200,7 @@ pub async fn resume_lock_groups(
     }
     output.print_change(
         changed.iter().any(|(_, before, after)| before.halts().ne(after.halts())),
-        &without_group_if_alone(&connection, text).await,
+        &text,
     )
 }
 
@@ -234,11 +235,10 @@ fn select_groups_to_resume(
     Ok((changed.into_iter().map(|lock| lock.group).collect(), untouched))
 }
 
-/// Returns the lines of `text` as the administrator of a single machine should read them. Scripts get them as they are.
-async fn without_group_if_alone(connection: &LockConnection, text: String) -> String {
-    let status = connection.single_machine().await.filter(|_| Screen::for_stdout().is_some());
-    let groups = status.map(|doc| doc.groups).unwrap_or_default();
-    groups.iter().fold(text, |text, group| text.replace(&format!("group {group}"), "this machine"))
+/// Returns a function that names a group. On the terminal of a single machine, that is the machine.
+async fn group_namer(connection: &LockConnection) -> impl Fn(&str) -> String {
+    let is_alone = Screen::for_stdout().is_some() && connection.single_machine().await.is_some();
+    move |group| if is_alone { "this machine".to_owned() } else { format!("group {group}") }
 }
 
 /// Formats a halt as `by WHO: REASON`, with its expiry time if it has one.
