@@ -17,6 +17,7 @@ use lockkeeper_fleet::{
     incidents::find_incidents,
     overview::Fleet,
     problems::DEFAULT_UNCHECKED_AFTER,
+    record::NodeRecord,
     update_log::{LoggedOutcome, UpdateLogEntry},
 };
 use lockkeeper_host::clock;
@@ -37,18 +38,17 @@ const LOGIN_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Returns `None` if the agent is older than this program, as during an upgrade.
 pub(super) async fn fetch_own_machine(status: AgentStatusDoc) -> Option<OwnMachine> {
     let record = agent_status_proxy().await.ok()?.own_record().await.ok()?.parse().ok()?;
-    let quarantine = LockConnection::Agent.fetch_quarantine_if_quick().await;
-    Some(OwnMachine {
-        status,
-        record,
-        quarantine,
-        unchecked_after: unchecked_after(Path::new("/")),
-    })
+    Some(complete_own_machine(status, record).await)
 }
 
-/// Returns the setting `notify.unchecked_after` of the machine at `root`.
-pub(super) fn unchecked_after(root: &Path) -> Option<Duration> {
-    config::load_config(root)
+async fn complete_own_machine(status: AgentStatusDoc, record: NodeRecord) -> OwnMachine {
+    let quarantine = LockConnection::Agent.fetch_quarantine_if_quick().await;
+    OwnMachine { status, record, quarantine, unchecked_after: unchecked_after() }
+}
+
+/// Returns the setting `notify.unchecked_after`.
+fn unchecked_after() -> Option<Duration> {
+    config::load_config(Path::new("/"))
         .map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| own.settings.notify.policy().unchecked_after)
 }
 
@@ -65,14 +65,17 @@ pub(super) async fn show_login_message() -> Result<u8, CliError> {
             let _ = print_text(brief::AGENT_IS_MISSING);
         }
     })?;
-    let whole =
-        async { fetch_own_machine(connection::fetch_local_agent_status().await.ok()?).await };
+    let whole = async {
+        let status = connection::fetch_local_agent_status().await.ok()?;
+        Some(complete_own_machine(status, NodeRecord::clone(&record)).await)
+    };
     let own = tokio::time::timeout(LOGIN_TIMEOUT, whole).await.ok().flatten();
-    let fleet = own
-        .as_ref()
-        .map_or_else(|| Fleet::of_one(("", record), [].into(), [].iter()), OwnMachine::as_fleet);
+    let (fleet, limit) = match &own {
+        Some(own) => (own.as_fleet(), own.unchecked_after),
+        None => (Fleet::of_one(("", record), [].into(), [].iter()), unchecked_after()),
+    };
     let now = clock::wall_clock_now();
-    let incidents = find_incidents(&fleet, now, unchecked_after(Path::new("/")));
+    let incidents = find_incidents(&fleet, now, limit);
     print_text(&brief::login_message(
         &incidents,
         own.as_ref().map(|own| (&own.status, &*own.record.service)),

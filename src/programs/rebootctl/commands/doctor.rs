@@ -35,7 +35,7 @@ use lockkeeper_workloads::outlook::RebootOutlook;
 use serde::Serialize;
 
 use super::{
-    agent::{fetch_own_machine, unchecked_after},
+    agent::fetch_own_machine,
     connection::{
         LockConnection, agent_status_proxy, etcd_access_from_target, fetch_local_agent_status,
         format_etcd_credential_options, format_etcd_options,
@@ -118,7 +118,7 @@ pub async fn run_doctor_command(
     }
     let (fleet, own_node) =
         (fleet.unwrap_or_default(), own.as_ref().map(|own| own.status.node.as_str()));
-    let limit = own.as_ref().map_or(Some(DEFAULT_UNCHECKED_AFTER), |_| unchecked_after(root));
+    let limit = own.as_ref().map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| own.unchecked_after);
     let incidents = find_incidents(&fleet, clock::wall_clock_now(), limit);
     problems::add_incident_findings(&mut findings, &incidents, own_node);
     problems::add_hub_findings(&mut findings, &stored.hub_warnings);
