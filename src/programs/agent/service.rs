@@ -21,6 +21,7 @@ use lockkeeper_core::{
         gate,
         progress::UpdateTaskProgress,
         request::InstallRequest,
+        state::Phase,
     },
     error::format_error_chain,
     lock::{change::SemaphoreChange, history::LockHistoryEntry},
@@ -324,14 +325,18 @@ impl ControlMethods for AgentCallContext {
         let mut snapshots = self.snapshots.clone();
         let stopping = |_| dbus_failure("the agent is stopping");
         let checks_started_before = snapshots.borrow().state.preparation.checks;
+        let was_steady = snapshots.borrow().state.phase == Phase::Steady;
         self.send_admin_request(AdminRequest::Check).await?;
         let ended = |s: &AgentSnapshot| {
             !s.state.may_check_for_updates()
                 || s.finished_update_check_count() > checks_started_before
         };
         let ended = snapshots.wait_for(ended).await.map_err(stopping)?;
-        match ended.state.phase.job_holding_slot().filter(|_| !ended.state.may_check_for_updates())
-        {
+        // The request ends the pause before another attempt, so the staged update may begin ahead of the check.
+        let has_begun_staged =
+            was_steady && ended.state.phase.job().is_some_and(|job| job.plan.is_some());
+        let is_busy = !ended.state.may_check_for_updates() && !has_begun_staged;
+        match ended.state.phase.job_holding_slot().filter(|_| is_busy) {
             Some(job) => Err(dbus_failure(format!(
                 "a cycle is under way ({}, {}); the next check follows it",
                 ended.state.phase.name(),

@@ -73,8 +73,7 @@ class Administrator:
         assert command == expected, command
         self.node.script(repair)
         typed = self.node.run("sh", "-c", f"printf 'y\\n\\n' | script -qec {shlex.quote(command)} /dev/null", check=False, timeout=180)
-        # The attempt that `check` has asked for may begin before the check does.
-        assert typed.returncode == 0 or "the next check follows it" in typed.stdout, typed
+        assert typed.returncode == 0, typed
 
     def sees_patching_go_on(self) -> None:
         until("no step is left", lambda: self.node.phase() == "steady" and not STEP.search(self.login_line()), 120, 1, self.login_line)
