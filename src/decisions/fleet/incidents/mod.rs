@@ -146,10 +146,13 @@ pub fn advise_on_problems(
 
 impl<'a> Incident<'a> {
     fn of_problem(fleet: &'a Fleet, problem: Problem<'a>) -> Self {
+        // The headline begins with it.
+        let label = format!("{}: ", problem.condition().label);
         let mut by_text = BTreeMap::<&str, (Vec<MachineName<'a>>, Reason)>::new();
         for machine in &problem.machines {
-            let (names, _) =
-                by_text.entry(&machine.text).or_insert_with(|| (Vec::new(), machine.text.clone()));
+            let reason =
+                || machine.text.fitted(|line| line.strip_prefix(&label).unwrap_or(line).to_owned());
+            let (names, _) = by_text.entry(&machine.text).or_insert_with(|| (Vec::new(), reason()));
             names.push((machine.id, machine.name));
         }
         let mut reasons: Vec<_> = by_text.into_values().collect();

@@ -277,3 +277,15 @@ fn origins_that_match_no_archive_are_one_incident() {
         told(&fleet)
     );
 }
+
+#[test]
+fn a_reason_does_not_repeat_the_headline() {
+    let mut fleet = Fleet::default();
+    let verdict = Verdict::new(VerdictCode::OutOfService, "out of service: nginx is failed");
+    add_machine(&mut fleet, "a", |report| report.other_verdicts.push(verdict.clone()));
+
+    let incidents = find_incidents(&fleet, wall(NOON), None);
+
+    assert_eq!(incidents[0].headline, "Out of service: a");
+    assert_eq!(incidents[0].describe(1), [Reason::from("nginx is failed")]);
+}
