@@ -70,7 +70,8 @@ pub fn severity_of(incident: &Incident<'_>, own: Option<&str>) -> FindingSeverit
 
 /// Returns whether `found`, a finding about the lock or the configuration, says the same as `problem`.
 fn is_same_problem(found: &DoctorFinding, problem: &Problem<'_>) -> bool {
-    let names_machine = || problem.machines.iter().any(|machine| found.text.contains(machine.name));
+    let names_machine =
+        || problem.machines.iter().any(|one| found.text.contains(&format!(" ({}) ", one.id)));
     match problem.kind {
         ProblemKind::Halted => {
             found.code == FindingCode::Halted.code()

@@ -13,6 +13,7 @@ use lockkeeper_core::{
     },
     reason::Reason,
 };
+use lockkeeper_doctor::problems::add_incident_findings;
 use lockkeeper_fleet::{
     incidents::{advise_on_problems, find_incidents},
     overview::Fleet,
@@ -288,4 +289,20 @@ fn a_reason_does_not_repeat_the_headline() {
 
     assert_eq!(incidents[0].headline, "Out of service: a");
     assert_eq!(incidents[0].describe(1), [Reason::from("nginx is failed")]);
+}
+
+#[test]
+fn doctor_tells_machines_with_similar_names_apart() {
+    let mut fleet = Fleet::default();
+    add_machine(&mut fleet, "web-1", |_| ());
+    fleet.machines.get_mut("web-1").unwrap().silent_secs = Some(3600);
+    for (name, is_same) in [("web-1", true), ("web-10", false)] {
+        let text = format!("{name} ({name}) is not reporting");
+        let silent = serde_json::json!({"severity": "warning", "code": "node-silent", "text": text, "commands": []});
+        let mut findings = vec![serde_json::from_value(silent).unwrap()];
+
+        add_incident_findings(&mut findings, &find_incidents(&fleet, wall(NOON), None), None);
+
+        assert_eq!((findings.len() == 1, findings.last().unwrap().is_told), (is_same, is_same));
+    }
 }
