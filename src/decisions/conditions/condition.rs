@@ -51,7 +51,7 @@ impl Level {
     }
 }
 
-/// What a condition is about, and so where its command is run.
+/// The subject of a condition, which decides where its command is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     Machine,
@@ -68,7 +68,7 @@ pub enum Ending {
     Person(&'static str, &'static str),
 }
 
-/// What must not be said of a machine that has the condition. Each also rules out "patched".
+/// A claim that is false for a machine with the condition. Each also rules out "patched".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
     Patched,

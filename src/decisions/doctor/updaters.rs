@@ -22,13 +22,13 @@ pub enum CronAptActivity {
     Installs,
 }
 
-/// The state of `PackageKitActivity`'s offline updates on a machine.
+/// The state of `PackageKit`'s offline updates on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PackageKitActivity {
-    /// `PackageKitActivity` cannot install updates at a reboot.
+    /// `PackageKit` cannot install updates at a reboot.
     #[default]
     Inactive,
-    /// `PackageKitActivity` could install updates at a reboot, but no user has requested one.
+    /// `PackageKit` could install updates at a reboot, but no user has requested one.
     Idle,
     /// A user has requested an offline update for the next reboot.
     UpdatePending,

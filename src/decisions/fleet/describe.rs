@@ -167,7 +167,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         earlier_writers: Vec::new(),
         failed_since: timeline.failed_since,
         will_roll_back: gate::will_roll_back(state, policy),
-        recovery: Recovery::of(state, policy),
+        recovery: Recovery::from_state(state, policy),
         order: gate::request_status(state, policy)
             .filter(|request| request.order.is_some())
             .map(|request| RequestStatus { reason: request.reason.truncated(300), ..request }),

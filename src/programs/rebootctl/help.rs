@@ -98,6 +98,6 @@ mod tests {
         let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
         visible.sort_unstable();
         listed.sort_unstable();
-        assert_eq!(listed, visible, "add the command to COMMAND_GROUPS");
+        assert_eq!(listed, visible, "add the command to HELP_COMMAND_GROUPS");
     }
 }

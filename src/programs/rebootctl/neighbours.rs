@@ -1,5 +1,5 @@
 //! Detects other programs that update this machine automatically (unattended-upgrades, cron-apt,
-//! `PackageKitActivity` and snapd), so that `rebootctl doctor` can warn about them.
+//! `PackageKit` and snapd), so that `rebootctl doctor` can warn about them.
 
 use std::{
     fs,
@@ -56,7 +56,7 @@ fn cron_apt_activity(root: &Path) -> CronAptActivity {
     CronAptActivity::from_action_files(&texts.join("\n"))
 }
 
-/// `PackageKitActivity` installs an update at the next boot if both the `system-update` link and its own
+/// `PackageKit` installs an update at the next boot if both the `system-update` link and its own
 /// action file exist; see systemd.offline-updates(7).
 fn package_kit_activity(root: &Path) -> PackageKitActivity {
     let exists = |path: &str| fs::symlink_metadata(root.join(path)).is_ok();

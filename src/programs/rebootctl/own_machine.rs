@@ -1,4 +1,4 @@
-//! What the agent knows about its machine, as a fleet of one. So its incidents are those of the page.
+//! The agent's view of its machine, as a fleet of one. So its incidents are those of the page.
 
 use std::time::Duration;
 

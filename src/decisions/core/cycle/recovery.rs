@@ -12,7 +12,7 @@ use super::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WayOut {
-    /// The machine is at work on it.
+    /// The machine is rolling back, or checking its health.
     Itself,
     RollBack,
     Reboot,
@@ -34,7 +34,7 @@ pub struct Recovery {
 impl Recovery {
     /// Returns `None` if the machine has no failure now.
     #[must_use]
-    pub fn of(state: &State, policy: &Policy) -> Option<Self> {
+    pub fn from_state(state: &State, policy: &Policy) -> Option<Self> {
         let late = state.late_failure.as_ref().map(|open| &open.failure);
         let late_entry = || {
             let own = &late?.entry.versions.first()?.named;

@@ -197,7 +197,7 @@ impl<'a> Failure<'a> {
                         .machines
                         .extract_if(.., |machine| ids.contains(&machine.id))
                         .collect();
-                    (!own.is_empty()).then(|| problem.of(own))
+                    (!own.is_empty()).then(|| problem.narrowed_to(own))
                 });
             parts.collect()
         };
@@ -279,7 +279,7 @@ impl<'a> Failure<'a> {
         format!("{what} failed on {all}{outcome}")
     }
 
-    /// Returns the step, and whether it is to wait for a machine that is at work.
+    /// Returns the step, and whether it is to wait for a machine that is recovering.
     fn next_step(&self, fleet: &Fleet, halted_groups: &[&str]) -> (NextStep, bool) {
         let failing = || self.culprits.iter().filter(|culprit| culprit.is_failing);
         let Some(first) = failing().min_by_key(|culprit| culprit.way_out() == Some(WayOut::Itself))
@@ -302,14 +302,14 @@ impl<'a> Failure<'a> {
                 resume_step(fleet, &obstacles, "To let its rollback begin")
             }
             Some(WayOut::Itself) => {
-                let advice = format!("Wait for the result: {} is at work on it", first.name);
+                let advice = format!("Wait for the result: {} is recovering by itself", first.name);
                 return (NextStep { advice, ..NextStep::default() }, true);
             }
             Some(WayOut::Repair) => {
                 run("Repair that. To go on although it stays so", "rebootctl accept")
             }
             Some(WayOut::RollBack) if ends_halt => {
-                run(GO_BACK, "rebootctl rollback --now").or_press("rollback")
+                run(GO_BACK, "rebootctl rollback --now").with_button("rollback")
             }
             Some(WayOut::RollBack) => run(GO_BACK, "rebootctl rollback --now && rebootctl resume"),
             Some(WayOut::Reboot) if ends_halt => run(REBOOT, "systemctl reboot"),

@@ -38,11 +38,11 @@ pub(super) fn resume_step(fleet: &Fleet, groups: &[&str], advice: &str) -> NextS
         [only] => format!("rebootctl resume --group={}", shell_quote(only)),
         _ => "rebootctl resume --fleet".to_owned(),
     };
-    NextStep::run(fleet, &[], advice, command).or_press("resume")
+    NextStep::run(fleet, &[], advice, command).with_button("resume")
 }
 
 pub(super) fn lift_step(fleet: &Fleet, entry: &QuarantineEntry, advice: &str) -> NextStep {
-    NextStep::run(fleet, &[], advice, entry.lift_command()).or_press("lift")
+    NextStep::run(fleet, &[], advice, entry.lift_command()).with_button("lift")
 }
 
 /// Returns the sentences about `entry`, whose `problem` lists the machines that wait for it.

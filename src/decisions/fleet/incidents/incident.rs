@@ -18,14 +18,14 @@ pub type MachineName<'a> = (&'a str, &'a str);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Incident<'a> {
-    /// What has failed, where, and what lockkeeper has done about it.
+    /// Names the failure, its machines, and lockkeeper's response.
     pub headline: String,
     /// Each reason, with the machines that have it unless the headline names them.
     pub reasons: Vec<(Vec<MachineName<'a>>, Reason)>,
     /// Sentences about what this means for the fleet.
     pub effects: Vec<String>,
     pub step: NextStep,
-    /// A machine is at work on it, and the result follows within minutes.
+    /// A machine is recovering, and the result follows within minutes.
     pub is_pending: bool,
     /// The ids of the machines that have the cause.
     pub culprits: Vec<&'a str>,

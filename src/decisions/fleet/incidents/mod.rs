@@ -32,7 +32,7 @@ pub fn find_incidents(
     let mut incidents = failures::tell_failures(fleet, &mut problems);
     incidents.extend(holds::tell_deliberate_holds(fleet));
 
-    // What a silent machine has last said may be over. So its silence is the cause, and all else follows.
+    // The last report of a silent machine may be out of date. So its silence is the cause, and all else follows.
     let rank = |problem: &Problem<'_>, machine: &AffectedMachine<'_>| {
         let is_silent = fleet.machines.get(machine.id).is_some_and(|own| own.silent_secs.is_some());
         match problem.kind {
@@ -60,9 +60,10 @@ pub fn find_incidents(
                 parts.entry(cause).or_default().push(machine.clone());
             }
             for (cause, machines) in parts {
+                let part = problem.narrowed_to(machines);
                 match cause {
-                    Some(index) => incidents[index].add_consequence(fleet, problem.of(machines)),
-                    None => incidents.push(Incident::of_problem(fleet, problem.of(machines))),
+                    Some(index) => incidents[index].add_consequence(fleet, part),
+                    None => incidents.push(Incident::from_problem(fleet, part)),
                 }
             }
         }
@@ -145,7 +146,7 @@ pub fn advise_on_problems(
 }
 
 impl<'a> Incident<'a> {
-    fn of_problem(fleet: &'a Fleet, problem: Problem<'a>) -> Self {
+    fn from_problem(fleet: &'a Fleet, problem: Problem<'a>) -> Self {
         // The headline begins with it.
         let label = format!("{}: ", problem.condition().label);
         let mut by_text = BTreeMap::<&str, (Vec<MachineName<'a>>, Reason)>::new();
@@ -162,11 +163,12 @@ impl<'a> Incident<'a> {
             let (id, name) = first.first().copied().unwrap_or_default();
             NextStep::past_missing_machine(fleet, id, name)
         } else {
-            let step_of =
-                |text: &Reason| NextStep::of(fleet, problem.condition(), &[], text).command;
+            let step_of = |text: &Reason| {
+                NextStep::for_condition(fleet, problem.condition(), &[], text).command
+            };
             let same = reasons.iter().filter(|(_, own)| step_of(own) == step_of(&text));
             let names: Vec<_> = same.flat_map(|(names, _)| names).map(|(_, name)| *name).collect();
-            NextStep::of(fleet, problem.condition(), &names, &text)
+            NextStep::for_condition(fleet, problem.condition(), &names, &text)
         };
         if let [(names, _)] = &mut reasons[..]
             && names.len() <= 3

@@ -265,7 +265,7 @@ impl<'fleet> Problem<'fleet> {
     }
 
     /// Returns the same problem for some of its machines.
-    pub(crate) fn of(&self, machines: Vec<AffectedMachine<'fleet>>) -> Self {
+    pub(crate) fn narrowed_to(&self, machines: Vec<AffectedMachine<'fleet>>) -> Self {
         let severity =
             machines.iter().map(|machine| machine.severity).max().unwrap_or(self.severity);
         let since = machines.iter().filter_map(|machine| machine.since).min();

@@ -49,12 +49,12 @@ impl NextStep {
         Self { advice: format!("{advice}, run{place}"), command: command.into(), action: None }
     }
 
-    pub(crate) fn or_press(self, action: &'static str) -> Self {
+    pub(crate) fn with_button(self, action: &'static str) -> Self {
         Self { action: Some(action), ..self }
     }
 
     /// Returns the step of `condition`. `text` is the sentence of the first of the `machines`.
-    pub(crate) fn of(
+    pub(crate) fn for_condition(
         fleet: &Fleet,
         condition: Condition,
         machines: &[&str],
@@ -83,10 +83,10 @@ impl NextStep {
         if fleet.machines.get(id).is_some_and(|machine| machine.silent_secs.is_some()) {
             let advice = format!("Start {name}, or its agent. If it is gone for good");
             return Self::run(fleet, &[], &advice, format!("rebootctl forget {operand}"))
-                .or_press("forget");
+                .with_button("forget");
         }
         let advice = format!("To go on without waiting for {name}");
-        Self::run(fleet, &[], &advice, format!("rebootctl unlock {operand}")).or_press("unlock")
+        Self::run(fleet, &[], &advice, format!("rebootctl unlock {operand}")).with_button("unlock")
     }
 
     #[must_use]
