@@ -7,6 +7,7 @@ const SHORT_IMAGE_ID_LEN: usize = 12;
 
 /// The registry of references that name none.
 pub const DOCKER_HUB: &str = "docker.io";
+const OLD_DOCKER_HUB: &str = "index.docker.io";
 
 /// A mutable image reference, consisting of a repository and a tag. A registry may point it to
 /// another image at any time.
@@ -44,10 +45,13 @@ impl<'a> TaggedImageReference<'a> {
     #[must_use]
     pub fn is_origin_of_digests(&self, digests: &[String]) -> bool {
         let from = |digest: &String| {
-            let before = digest.split('@').next()?.strip_suffix(self.repository)?;
-            Some(before.is_empty() || before.ends_with('/'))
+            let repository = digest.split('@').next().unwrap_or_default();
+            // Docker shortens names on Docker Hub. Podman completes a short name with any registry.
+            TaggedImageReference { repository, tag: "" }.registry_and_path()
+                == self.registry_and_path()
+                || repository.ends_with(&format!("/{}", self.repository))
         };
-        digests.iter().any(|digest| from(digest).unwrap_or_default())
+        digests.iter().any(from)
     }
 
     /// Splits the repository into the registry's host, with its port, and the path there.
@@ -56,7 +60,10 @@ impl<'a> TaggedImageReference<'a> {
         let is_host = |first: &str| first.contains(['.', ':']) || first == "localhost";
         let split = self.repository.split_once('/').filter(|(first, _)| is_host(first));
         match split.unwrap_or((DOCKER_HUB, self.repository)) {
-            (DOCKER_HUB, name) if !name.contains('/') => (DOCKER_HUB, format!("library/{name}")),
+            (DOCKER_HUB | OLD_DOCKER_HUB, name) => (
+                DOCKER_HUB,
+                if name.contains('/') { name.to_owned() } else { format!("library/{name}") },
+            ),
             (registry, path) => (registry, path.to_owned()),
         }
     }
@@ -121,6 +128,22 @@ mod tests {
         assert!(from("library/web@sha256:00") && from("docker.io/library/web@sha256:00"));
         assert!(!from("my-library/web@sha256:00") && !from("library/web2@sha256:00"));
         assert!(!tag.is_origin_of_digests(&[]));
+    }
+
+    #[test]
+    fn any_spelling_on_docker_hub_is_the_origin_of_any_other() {
+        let spellings =
+            ["web", "library/web", "docker.io/web", "docker.io/library/web", "index.docker.io/web"];
+        for (reference, stored) in
+            spellings.iter().flat_map(|one| spellings.map(|other| (one, other)))
+        {
+            let tag = TaggedImageReference::parse(reference).unwrap();
+            assert!(
+                tag.is_origin_of_digests(&[format!("{stored}@sha256:00")]),
+                "{reference}, {stored}"
+            );
+            assert!(is_same_image_reference(reference, stored));
+        }
     }
 
     #[test]

@@ -40,6 +40,7 @@ def scenario(lab: Lab) -> None:
         helper_gives_the_login_and_newer_tags_are_named,
         replaced_images_are_removed,
         replaced_socket_restarts_its_container,
+        docker_hub_has_several_spellings,
         rate_limit_pauses_the_pulls,
     )
 
@@ -305,6 +306,27 @@ def replaced_socket_restarts_its_container(host: Host) -> None:
     assert restarted == ["proxy-watcher-1"], restarted
     inodes = host.node.script("stat -c %i /run/docker.sock; docker exec proxy-watcher-1 busybox stat -c %i /var/run/docker.sock")
     assert len(set(inodes.split())) == 1, inodes
+
+
+def docker_hub_has_several_spellings(host: Host) -> None:
+    """A second registry, without a password, is Docker Hub's mirror."""
+    node, spellings = host.node, ["hub:1", "docker.io/library/hub:1", "index.docker.io/library/other:1"]
+    node.script(
+        "sed '/^auth/d; s/:5000/:5001/' /etc/lab-registry.yml > /root/mirror.yml; systemd-run docker-registry serve /root/mirror.yml >&2\n"
+        "echo '127.0.0.1 registry-1.docker.io' >> /etc/hosts"
+    )
+    host.registry.log_in(node, **{"registry-mirrors": ["http://127.0.0.1:5001"]})
+    for image in ("library/hub:1", "library/other:1"):
+        host.publish(image, 1)
+    for number, image in enumerate(spellings):
+        node.write(f"/srv/hub{number}/compose.yml", f"services: {{web: {{image: '{image}'}}}}\n")
+        node.script(f"cd /srv/hub{number}; docker compose up --detach >&2")
+    for image in ("library/hub:1", "library/other:1"):
+        host.publish(image, 2)
+    node.write(OWN_CONFIG, '[containers]\nupdate = ["*"]\n')
+    node.run("systemctl", "reload", "lockkeeperd.service")
+    host.apply()
+    host.expect({f"hub{number}-web-1": 2 for number in range(len(spellings))})
 
 
 def rate_limit_pauses_the_pulls(host: Host) -> None:
