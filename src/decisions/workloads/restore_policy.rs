@@ -50,6 +50,8 @@ pub struct RestorePolicy {
     pub health_timeout: Option<Duration>,
     /// The label `lockkeeper.update`: whether the container may get new images.
     pub update: Option<bool>,
+    /// A label of Watchtower's keeps the container on its image. The rest of its project is updated.
+    pub keeps_image: bool,
     /// The label `lockkeeper.converts-data`: the container never returns to an older image.
     pub converts_data: bool,
     /// Warnings about settings that were invalid or unreadable.

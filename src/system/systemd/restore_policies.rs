@@ -21,11 +21,7 @@ use rustix::process::geteuid;
 const CONTAINER_LABEL_PREFIX: &str = "lockkeeper.";
 /// At most this many `lockkeeper.` labels of a container are parsed. Only four are valid.
 const MAX_PARSED_CONTAINER_LABELS: usize = 16;
-/// The labels with which users of Watchtower protect a container.
-const WATCHTOWER_EXEMPTIONS: [(&str, &str); 2] = [
-    ("com.centurylinklabs.watchtower.enable", "false"),
-    ("com.centurylinklabs.watchtower.monitor-only", "true"),
-];
+const WATCHTOWER_LABEL_PREFIX: &str = "com.centurylinklabs.watchtower.";
 /// Length limit for the text of a health timeout.
 const MAX_HEALTH_TIMEOUT_TEXT_LEN: usize = 64;
 /// The unit file section that holds lockkeeper's settings.
@@ -59,13 +55,26 @@ pub fn restore_policy_from_labels<S>(
                 .push(format!("{container}: unknown label {}", escape_for_message(key))),
         }
     }
-    let is_exempt = |(key, value): &(&str, &str)| {
-        labels.iter().any(|(own, text)| own == key && text.eq_ignore_ascii_case(value))
-    };
-    if WATCHTOWER_EXEMPTIONS.iter().any(is_exempt) {
-        restore_policy.update.get_or_insert(false);
+    if restore_policy.update.is_none() {
+        let flag = |name: &str| {
+            let (_, value) = labels
+                .iter()
+                .find(|(key, _)| key.strip_prefix(WATCHTOWER_LABEL_PREFIX) == Some(name))?;
+            parse_go_bool(value)
+        };
+        restore_policy.keeps_image = flag("enable") == Some(false)
+            || [flag("monitor-only"), flag("no-pull")].contains(&Some(true));
+        restore_policy.update = flag("enable").filter(|is_enabled| *is_enabled);
     }
     restore_policy
+}
+
+fn parse_go_bool(value: &str) -> Option<bool> {
+    match &*value.to_ascii_lowercase() {
+        "1" | "t" | "true" => Some(true),
+        "0" | "f" | "false" => Some(false),
+        _ => None,
+    }
 }
 
 /// Parses the restore policy from a unit's files, where later files override earlier ones. A file
@@ -161,14 +170,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watchtowers_exemption_counts_unless_our_label_says_otherwise() {
-        let mut labels = HashMap::from([(
-            "com.centurylinklabs.watchtower.enable".to_owned(),
-            "false".to_owned(),
-        )]);
-        assert_eq!(restore_policy_from_labels("db", &labels).update, Some(false));
-        labels.insert("lockkeeper.update".to_owned(), "true".to_owned());
-        assert_eq!(restore_policy_from_labels("db", &labels).update, Some(true));
+    fn watchtowers_labels_count_unless_ours_says_otherwise() {
+        for (name, value, expected) in [
+            ("enable", "false", (None, true)),
+            ("enable", "0", (None, true)),
+            ("enable", "True", (Some(true), false)),
+            ("monitor-only", "true", (None, true)),
+            ("monitor-only", "false", (None, false)),
+            ("no-pull", "1", (None, true)),
+        ] {
+            let key = format!("{WATCHTOWER_LABEL_PREFIX}{name}");
+            let theirs = policy_from_sample_labels(&[(&key, value)]);
+            assert_eq!((theirs.update, theirs.keeps_image), expected, "{name}={value}");
+            let ours = policy_from_sample_labels(&[(&key, value), ("lockkeeper.update", "true")]);
+            assert_eq!((ours.update, ours.keeps_image), (Some(true), false));
+        }
     }
 
     fn policy_from_sample_labels(list: &[(&str, &str)]) -> RestorePolicy {

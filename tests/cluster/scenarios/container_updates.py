@@ -41,6 +41,7 @@ def scenario(lab: Lab) -> None:
         replaced_images_are_removed,
         replaced_socket_restarts_its_container,
         docker_hub_has_several_spellings,
+        watchtowers_labels_keep_their_meaning,
         rate_limit_pauses_the_pulls,
     )
 
@@ -327,6 +328,24 @@ def docker_hub_has_several_spellings(host: Host) -> None:
     node.run("systemctl", "reload", "lockkeeperd.service")
     host.apply()
     host.expect({f"hub{number}-web-1": 2 for number in range(len(spellings))})
+
+
+def watchtowers_labels_keep_their_meaning(host: Host) -> None:
+    label = "com.centurylinklabs.watchtower.enable"
+    for image in ("watched:1", "store:1"):
+        host.publish(image, 1)
+    host.project("watched", {"web": "watched:1, depends_on: [db]", "db": f"store:1, labels: [{label}=false]"})
+    for name, value in (("chosen", "true"), ("spared", "false")):
+        host.node.script(f"docker run --detach --name {name} --label {label}={value} {host.registry.address}/watched:1 >&2")
+    before = inspect(host.node)["watched-db-1"]["State"]["StartedAt"]
+    for image in ("watched:1", "store:1"):
+        host.publish(image, 2)
+    host.apply()
+    host.expect({"watched-web-1": 2, "watched-db-1": 1, "chosen": 2, "spared": 1})
+    assert inspect(host.node)["watched-db-1"]["State"]["StartedAt"] == before
+    assert host.upkeep("watched-db-1") == (False, "a label of Watchtower's keeps watched-db-1 on its image")
+    host.node.look()
+    assert "update-waits" not in str(host.node.verdicts()), host.node.verdicts()
 
 
 def rate_limit_pauses_the_pulls(host: Host) -> None:

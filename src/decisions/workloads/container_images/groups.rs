@@ -177,6 +177,12 @@ impl ContainerGroup {
         self.containers.iter().filter(move |own| is_same_image_reference(&own.image, reference))
     }
 
+    /// Returns the container whose label keeps `reference` from being updated in its project.
+    pub(super) fn keeper_of(&self, reference: &str) -> Option<&Container> {
+        let is_project = matches!(self.kind, GroupKind::Project(_));
+        self.users_of(reference).find(|own| is_project && own.restore_policy.keeps_image)
+    }
+
     fn find_obstacle(&self, all: &[Container], facts: &MachineFacts<'_>) -> Option<Obstacle> {
         let mut started = self.containers.iter().filter(|container| container.is_started());
         let of_owner = match &self.kind {
@@ -245,9 +251,11 @@ impl ContainerGroup {
         if matches_any_glob(facts.ignore, name) {
             Some(Obstacle::intended(format!("{name} is listed in workloads.ignore")))
         } else if container.restore_policy.update == Some(false) {
-            Some(Obstacle::intended(format!(
-                "{name} has the label lockkeeper.update=false, or Watchtower's"
-            )))
+            Some(Obstacle::intended(format!("{name} has the label lockkeeper.update=false")))
+        } else if container.restore_policy.keeps_image
+            && !matches!(self.kind, GroupKind::Project(_))
+        {
+            Some(Obstacle::intended(describe_kept_image(container)))
         } else if recorded.is_some_and(|own| own.restore == RestoreMode::No) {
             Some(Obstacle::intended(format!("the health of {name} is not checked (restore=no)")))
         } else if (recorded.is_none() || container.health == ContainerHealth::Unhealthy)
@@ -262,6 +270,10 @@ impl ContainerGroup {
             Some(Obstacle::new(why))
         }
     }
+}
+
+pub(super) fn describe_kept_image(container: &Container) -> String {
+    format!("a label of Watchtower's keeps {} on its image", container.name)
 }
 
 fn find_obstacle_of_standalone(container: &Container) -> Option<Obstacle> {

@@ -16,7 +16,7 @@ use lockkeeper_core::{
 };
 
 use super::{
-    groups::{ContainerGroup, GroupKind, MachineFacts, Obstacle},
+    groups::{ContainerGroup, GroupKind, MachineFacts, Obstacle, describe_kept_image},
     journal::{ContainerUpdateJournal, PulledImage},
     pull::{OutdatedContainer, RecreateDecision},
     related_services::find_unverified_service_using_image,
@@ -74,13 +74,29 @@ fn unverified_user_obstacle(name: &str) -> Obstacle {
     ))
 }
 
+/// Compose cannot update one container of an image, and leave another.
+fn refuse_shared_image(
+    group: &ContainerGroup,
+    item: ChangeItem,
+) -> Option<(ChangeItem, KeepBackReason)> {
+    let keeper = describe_kept_image(group.keeper_of(&item.name)?);
+    let other = &group.users_of(&item.name).find(|own| !own.restore_policy.keeps_image)?.name;
+    let text =
+        format!("{keeper}, and {other} has the same one: label both, or give them different tags");
+    Some((item, KeepBackReason::new(KeepBackCode::Refused, text)))
+}
+
 impl PlanFacts<'_> {
     fn plan(&self, mut group: ContainerGroup) -> GroupPlan {
         let items =
             group.references().into_iter().filter_map(|reference| self.offer(&group, reference));
-        let offer =
-            Offer { kind: ChangeKind::ContainerImages, name: group.name(), items: items.collect() };
-        let mut admission = (self.admit)(offer);
+        let (kept, items): (Vec<_>, _) =
+            items.partition(|own| group.keeper_of(&own.item.name).is_some());
+        let mut admission =
+            (self.admit)(Offer { kind: ChangeKind::ContainerImages, name: group.name(), items });
+        admission
+            .kept_back
+            .extend(kept.into_iter().filter_map(|own| refuse_shared_image(&group, own.item)));
         if let Some(why) = self.find_delay(&group, &admission) {
             admission.refuse(&why);
         }
@@ -196,7 +212,10 @@ impl PlanFacts<'_> {
         let pulls = ready.items.iter().filter_map(|image| self.newest_image(&image.name));
         let (found, _) = pulls.filter_map(|pulled| pulled.seen).max()?;
         let is_behind = |reference: &&str| {
-            let facts = self.references.get(*reference).filter(|facts| facts.excluded.is_none());
+            let facts = self
+                .references
+                .get(*reference)
+                .filter(|facts| facts.excluded.is_none() && group.keeper_of(reference).is_none());
             facts.is_some_and(|facts| {
                 facts
                     .pulled
@@ -297,6 +316,9 @@ impl GroupPlan {
         let obstacle = self.group.obstacle.as_ref().map(|obstacle| &*obstacle.why);
         if let Some(why) = facts.excluded.or(obstacle) {
             return (false, why.to_owned());
+        }
+        if let Some(keeper) = self.group.keeper_of(&container.image) {
+            return (false, describe_kept_image(keeper));
         }
         let shown =
             |(item, delay): (&ChangeItem, _)| (item.version().short_version().to_owned(), delay);

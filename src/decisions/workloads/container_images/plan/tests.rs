@@ -152,6 +152,21 @@ fn images_that_somebody_else_has_changed_are_not_installed_along() {
 }
 
 #[test]
+fn a_label_of_watchtowers_keeps_only_its_own_image() {
+    let mut machine = Machine::new(&shop());
+    machine.containers[1].restore_policy.keeps_image = true;
+    machine.reference("db:1").pulled.as_mut().unwrap().seen = None;
+    machine.expect(&["Compose project shop: app:1, migrate:1"]);
+    assert_eq!(machine.plans()[0].admission.kept_back, []);
+
+    machine.containers.push(service("shop", "backup", "db:1"));
+    machine.expect(&["Compose project shop: app:1, migrate:1"]);
+    assert!(
+        machine.plans()[0].admission.kept_back[0].1.text.contains("shop-backup-1 has the same one")
+    );
+}
+
+#[test]
 fn only_a_new_image_of_the_labelled_service_converts_data() {
     let mut machine = Machine::new(&shop());
     machine.containers[1].restore_policy.converts_data = true;
