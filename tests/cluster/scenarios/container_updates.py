@@ -253,6 +253,8 @@ def plain_container_keeps_its_settings(host: Host) -> None:
     front, inner = (after["NetworkSettings"]["Networks"][name] for name in ("front", "back"))
     assert front["IPAddress"] == "192.0.2.9" and "www" in front["Aliases"] and "inner" in inner["Aliases"]
     assert "lockkeeper.update=true" in host.upkeep("unasked")[1] and "without --rm" in host.upkeep("temporary")[1]
+    host.node.look()
+    assert "container unasked: it belongs to no unit" in host.says("status", "--brief"), host.node.verdicts()
 
 
 def quadlet_is_updated_and_rolled_back(host: Host) -> None:

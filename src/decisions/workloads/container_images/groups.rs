@@ -199,17 +199,19 @@ impl ContainerGroup {
             follows_tags,
             ..Obstacle::new(format!("correct a label first: {why}"))
         });
-        mistyped.or(of_owner).or_else(|| {
-            let obstacle =
-                started.find_map(|own| self.find_obstacle_in_container(own, all, facts))?;
-            Some(Obstacle { follows_tags, ..obstacle })
-        })
+        let of_container = started.find_map(|own| self.find_obstacle_in_container(own, all, facts));
+        // No advice is needed for a container that the administrator wants left alone.
+        let is_left_alone = of_container.as_ref().is_some_and(|obstacle| obstacle.is_intended);
+        mistyped
+            .or(of_owner
+                .map(|own| Obstacle { is_intended: own.is_intended || is_left_alone, ..own }))
+            .or(of_container.map(|own| Obstacle { follows_tags, ..own }))
     }
 
     fn find_obstacle_in_project(&self, name: &str, facts: &MachineFacts<'_>) -> Option<Obstacle> {
         if self.engine == ContainerEngine::Podman {
             let why = "Compose projects are updated only with Docker: use Quadlets with Podman";
-            return Some(Obstacle::intended(why));
+            return Some(Obstacle::new(why));
         }
         let started = self.containers.iter().filter(|container| container.is_started());
         let mut sources = started.filter_map(|own| Some(&own.compose_origin.as_ref()?.source));
@@ -280,11 +282,11 @@ fn find_obstacle_of_standalone(container: &Container) -> Option<Obstacle> {
     if container.starter.is_some_and(|starter| starter.owner() != WorkloadOwner::Person) {
         Some(Obstacle::intended("an orchestrator or a job runner manages it"))
     } else if container.engine == ContainerEngine::Podman {
-        Some(Obstacle::intended("it belongs to no unit: run it from a Quadlet"))
+        Some(Obstacle::new("it belongs to no unit: run it from a Quadlet"))
     } else if container.restore_policy.update != Some(true) {
-        Some(Obstacle::intended(
-            "it belongs to no unit or Compose project: run it with the label lockkeeper.update=true",
-        ))
+        let why = "it belongs to no unit or Compose project: run it with the label lockkeeper.update=true, or false";
+        // One that removes itself is a command, which takes its image anew each time.
+        Some(Obstacle { is_intended: container.removes_itself, ..Obstacle::new(why) })
     } else {
         None
     }

@@ -52,7 +52,7 @@ pub async fn pull_container_images(
         let EnginePlans { plans, references } = survey.plan(client, CheckedProjects::All).await?;
         let journal = read_image_journal(context)?;
         for (reference, newest) in pulls {
-            if let (Err(why), Some(None)) =
+            if let (Err(why), Some(None | Some(NO_LOCAL_IMAGE))) =
                 (&newest, references.get(&reference).map(|facts| facts.excluded))
             {
                 report.updates.pull_error.get_or_insert_with(|| format!("{reference}: {why}"));

@@ -33,7 +33,8 @@ use crate::{
 };
 
 pub(super) const NOT_FROM_REGISTRY: &str = "the local image did not come from a registry";
-pub(super) const NO_LOCAL_IMAGE: &str = "no local image has this name any more";
+pub(super) const NO_LOCAL_IMAGE: &str =
+    "no local image has this name any more: pull it, and recreate its containers";
 
 /// The machine's workloads and the rules for their images.
 pub(super) struct Survey<'a> {

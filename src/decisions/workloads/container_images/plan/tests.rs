@@ -198,6 +198,8 @@ fn only_obstacles_that_nobody_has_asked_for_are_kept_back() {
     };
     let mut machine = Machine::new(&[plain("web", "web:1")]);
     machine.expect(&["it belongs to no unit or Compose project: run it with the label"]);
+    assert_eq!(kept_back(&machine), (0, 1));
+    machine.containers[0].restore_policy.update = Some(false);
     assert_eq!(kept_back(&machine), (0, 0));
     machine.containers[0].restore_policy.update = Some(true);
     assert_eq!(kept_back(&machine), (1, 0));
