@@ -103,9 +103,8 @@ impl FileWalk<'_> {
         } else if self.seen.len() > MAX_PROJECT_FILES {
             return Err(unreadable("the project has too many files".to_owned()));
         }
-        let content = self
-            .read_if_present(path)?
-            .ok_or_else(|| unreadable("it does not exist".to_owned()))?;
+        let missing = "it does not exist; a project without any files needs the label lockkeeper.update=true on each service";
+        let content = self.read_if_present(path)?.ok_or_else(|| unreadable(missing.to_owned()))?;
         let text = String::from_utf8_lossy(&content);
         let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
         for document in documents.map_err(|error| unreadable(error.to_string()))? {

@@ -42,6 +42,7 @@ def scenario(lab: Lab) -> None:
         replaced_socket_restarts_its_container,
         docker_hub_has_several_spellings,
         watchtowers_labels_keep_their_meaning,
+        project_without_files_needs_a_label,
         rate_limit_pauses_the_pulls,
     )
 
@@ -348,6 +349,24 @@ def watchtowers_labels_keep_their_meaning(host: Host) -> None:
     assert host.upkeep("watched-db-1") == (False, "a label of Watchtower's keeps watched-db-1 on its image")
     host.node.look()
     assert "update-waits" not in str(host.node.verdicts()), host.node.verdicts()
+
+
+def project_without_files_needs_a_label(host: Host) -> None:
+    """Portainer keeps the files of its stacks in its own volume."""
+    for image in ("stack:1", "queue:1"):
+        host.publish(image, 1)
+    host.project("stack", {"web": "stack:1, labels: [lockkeeper.update=true], volumes: [/data]", "queue": "queue:1"})
+    host.node.script("rm -r /srv/stack; docker exec stack-web-1 sh -c 'echo kept > /data/file'")
+    for image in ("stack:1", "queue:1"):
+        host.publish(image, 2)
+    host.apply()
+    host.expect({"stack-web-1": 2, "stack-queue-1": 1})
+    assert "lockkeeper.update=true" in host.upkeep("stack-queue-1")[1]
+    assert host.node.script("docker exec stack-web-1 cat /data/file") == "kept\n"
+    assert host.node.script("docker exec stack-queue-1 busybox wget -qO- web") == "2\n"
+    host.publish("stack:1", 3, EXIT=1)
+    host.apply(ROLLED_BACK)
+    host.expect({"stack-web-1": 2, "stack-queue-1": 1})
 
 
 def rate_limit_pauses_the_pulls(host: Host) -> None:

@@ -133,6 +133,12 @@ impl<'a> Survey<'a> {
         for own in all.iter_mut().filter(|own| self.failing.contains(&own.workload_name())) {
             own.restarting |= !own.is_started();
         }
+        // Without its files, as in a stack of Portainer's, a service that asks for it is replaced like a plain container.
+        for own in all.iter_mut().filter(|own| own.restore_policy.update == Some(true)) {
+            own.compose_origin.take_if(|origin| {
+                origin.source.files.iter().all(|file| matches!(file.try_exists(), Ok(false)))
+            });
+        }
         Ok(group_containers(&all, &self.machine()))
     }
 
