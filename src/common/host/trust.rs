@@ -73,8 +73,14 @@ pub fn resolve_path_of_trusted_users(
         // With an access control list, the group's bit may stand for anybody.
         let is_group_trusted = || {
             let members = accounts.in_group(metadata.gid());
-            !has_writers_in_acl(path)
-                && members.is_some_and(|all| all.iter().all(|user| is_trusted(&user.credentials)))
+            // A group without local members is there for the users of a directory service.
+            let stranger =
+                UnixCredentials { uid: u32::MAX, gid: metadata.gid(), groups: Vec::new() };
+            let is_all_trusted = members.is_some_and(|all| match &all[..] {
+                [] => is_trusted(&stranger),
+                all => all.iter().all(|user| is_trusted(&user.credentials)),
+            });
+            is_all_trusted && !has_writers_in_acl(path)
         };
         if mode & OTHER_WRITE != 0 || (mode & GROUP_WRITE != 0 && !is_group_trusted()) {
             return Err(UntrustedFileError::Writable(path.into()));

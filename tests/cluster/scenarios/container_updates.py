@@ -222,6 +222,11 @@ def only_users_of_docker_may_own_projects(host: Host) -> None:
     host.node.script("usermod --append --groups operator1 guest")
     host.node.look()
     assert "/home/operator1 can be written by others" in host.upkeep("operator1-web-1")[1]
+    host.node.script("groupadd remote")
+    for group, is_trusted in (("remote", False), ("docker", True)):
+        host.node.script(f"chgrp -R {group} /home/operator1")
+        host.node.look()
+        assert host.upkeep("operator1-web-1")[0] == is_trusted, group
 
 
 def plain_container_keeps_its_settings(host: Host) -> None:
