@@ -12,7 +12,7 @@ use lockkeeper_workloads::container_images::newer_tags::{
     Platform, RegistryLogin, TagRequest, find_newer_tags,
 };
 use reqwest::{
-    Client, RequestBuilder, Response, StatusCode,
+    Client, Method, RequestBuilder, Response, StatusCode,
     header::{ACCEPT, HeaderName, LINK, WWW_AUTHENTICATE},
 };
 use serde_json::Value;
@@ -35,7 +35,11 @@ pub(crate) async fn run_list_tags_command() -> Result<u8, CliError> {
         tags = ask(&request, "http").await;
     }
     print_json(&tags.map(|all| {
-        if request.platform.is_some() { all } else { find_newer_tags(&request.tag, &all) }
+        if request.platform.is_some() || request.wants_head {
+            all
+        } else {
+            find_newer_tags(&request.tag, &all)
+        }
     }))
 }
 
@@ -67,20 +71,27 @@ async fn ask(request: &TagRequest, scheme: &str) -> Result<Vec<String>, String> 
     };
     let client = build_client_with_proxy(&options, HttpProxy::FromEnvironment)
         .map_err(|error| error.to_string())?;
-    let (wanted, accept) = match request.platform {
-        Some(_) => (format!("manifests/{}", request.tag), MANIFEST_TYPES),
-        None => ("tags/list?n=1000".to_owned(), "*/*"),
+    let (wanted, accept) = if request.platform.is_some() || request.wants_head {
+        (format!("manifests/{}", request.tag), MANIFEST_TYPES)
+    } else {
+        ("tags/list?n=1000".to_owned(), "*/*")
     };
+    let method = if request.wants_head { Method::HEAD } else { Method::GET };
+    let build = |url: &Url| client.request(method.clone(), url.clone()).header(ACCEPT, accept);
     let first = format!("{scheme}://{host}/v2/{}/{wanted}", request.path);
     let mut url = Url::parse(&first).map_err(|error| error.to_string())?;
     let (mut authorization, mut tags) = (Authorization::Basic(None), Vec::new());
     for _ in 0..MAX_PAGES {
-        let mut response =
-            authorization.send(client.get(url.clone()).header(ACCEPT, accept)).await?;
+        let mut response = authorization.send(build(&url)).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
             authorization =
                 authorize(&client, request, &url, header(&response, &WWW_AUTHENTICATE)).await?;
-            response = authorization.send(client.get(url.clone()).header(ACCEPT, accept)).await?;
+            response = authorization.send(build(&url)).await?;
+        }
+        if request.wants_head {
+            return Ok(vec![
+                header(&response, &HeaderName::from_static("docker-content-digest")).to_owned(),
+            ]);
         }
         let next = header(&response, &LINK).split(['<', '>']).nth(1).map(|link| url.join(link));
         let page = read_json(response).await?;
@@ -223,6 +234,7 @@ mod tests {
             path: "web".to_owned(),
             tag: "1.0".to_owned(),
             platform: None,
+            wants_head: false,
             allows_http: true,
             login: Some(RegistryLogin { user: "ci".to_owned(), password: password.to_owned() }),
         };

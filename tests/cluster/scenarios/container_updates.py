@@ -270,6 +270,10 @@ def quadlet_is_updated_and_rolled_back(host: Host) -> None:
             host.publish("cell:1", version, **environment)
             host.apply(exit_code)
             assert state() == "running 2"
+        pulls = host.node.journal("--unit", "lab-registry.service").count("GET /v2/cell/manifests/1")
+        host.node.look()
+        requests = host.node.journal("--unit", "lab-registry.service")
+        assert "HEAD /v2/cell/manifests/1" in requests and requests.count("GET /v2/cell/manifests/1") == pulls
 
 
 def helper_gives_the_login_and_newer_tags_are_named(host: Host) -> None:

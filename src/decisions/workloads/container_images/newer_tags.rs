@@ -32,6 +32,9 @@ pub struct TagRequest {
     /// If set, `tag` is a digest, and the digest of its manifest for this platform is wanted instead.
     #[serde(default)]
     pub platform: Option<Platform>,
+    /// If set, the digest that `tag` has now is wanted instead. Docker Hub does not count that request.
+    #[serde(default)]
+    pub wants_head: bool,
     /// Whether the engine uses this registry without TLS, too.
     pub allows_http: bool,
     pub login: Option<RegistryLogin>,

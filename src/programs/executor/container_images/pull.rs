@@ -5,7 +5,7 @@
 //! image unexpectedly.
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_containers::{self as containers, EngineClient};
+use lockkeeper_containers::{self as containers, EngineClient, LocalContainerImage};
 use lockkeeper_core::{
     change::offer::Admission,
     error::format_error_chain,
@@ -14,17 +14,20 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::{clock, state_file};
 use lockkeeper_releases::pins::ImagePinPolicy;
-use lockkeeper_workloads::container_images::{
-    journal::PulledImage,
-    plan::GroupPlan,
-    pull::{ImagePullOutcome, ImagePullReport, ImagePullResult},
+use lockkeeper_workloads::{
+    container::ContainerEngine,
+    container_images::{
+        journal::PulledImage,
+        plan::GroupPlan,
+        pull::{ImagePullOutcome, ImagePullReport, ImagePullResult},
+    },
 };
 use tracing::info;
 
 use super::{
     clean_up::remove_unused_images,
     journal::{edit_image_journal, read_image_journal},
-    registry::{note_manifest, note_newer_tags},
+    registry::{find_current_image, note_manifest, note_newer_tags},
     retag::{
         HELD_IMAGE, PENDING_RETAG_SCHEMA_VERSION, PULLED_IMAGES_REPOSITORY, PendingRetag,
         keep_image, restore_image_tag, restore_tag_of_interrupted_pull,
@@ -154,7 +157,10 @@ impl PullTarget<'_> {
         };
         let id = match digest {
             Some(digest) => self.pull_by_digest(digest).await?,
-            None => self.pull_by_tag(&local.id).await?,
+            None => match self.find_without_pull(&local).await? {
+                Some(id) => id,
+                None => self.pull_by_tag(&local.id).await?,
+            },
         };
         let new = client
             .inspect_image(&id)
@@ -184,6 +190,23 @@ impl PullTarget<'_> {
             info!("{} ({engine}): pulled newer image {id}", self.reference);
         }
         Ok(Ok(id))
+    }
+
+    /// Returns the id of the newest image if it is here already. Unlike Docker's, each of Podman's pulls counts
+    /// against Docker Hub's rate limit.
+    async fn find_without_pull(
+        &self,
+        local: &LocalContainerImage,
+    ) -> Result<Option<String>, WorkloadError> {
+        let Self { context, client, reference, tag, .. } = self;
+        if client.engine() != ContainerEngine::Podman {
+            return Ok(None);
+        }
+        let mut images = vec![local.clone()];
+        if let Some(last) = read_image_journal(context)?.last_pull(client.engine(), reference) {
+            images.extend(client.inspect_image(&last.id).await?);
+        }
+        Ok(find_current_image(context, client, tag, &images).await.map(|image| image.id.clone()))
     }
 
     /// Pulls the registry's current image and returns its id. The local tag is pointed back at `id`

@@ -38,7 +38,7 @@ pub(super) async fn note_newer_tags(
         Some(last) => last,
         None => TagLookup {
             at,
-            newer: look_up(context, client, &tag, None)
+            newer: look_up(context, client, &tag, Question::NewerTags)
                 .await
                 .map(|tags| find_newer_tags(tag.tag, &tags)),
         },
@@ -74,7 +74,7 @@ pub(super) async fn note_manifest(
         context,
         client,
         &TaggedImageReference { tag: digest, ..*tag },
-        Some(image.platform.clone()),
+        Question::Manifest(&image.platform),
     )
     .await;
     let newer =
@@ -90,19 +90,43 @@ pub(super) async fn note_manifest(
     })
 }
 
+/// Returns the one of the `images` that the registry has as `tag` now. `None` also stands for any failure.
+pub(super) async fn find_current_image<'a>(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    tag: &TaggedImageReference<'_>,
+    images: &'a [LocalContainerImage],
+) -> Option<&'a LocalContainerImage> {
+    let digest = look_up(context, client, tag, Question::Digest).await.ok()?.pop()?;
+    let is_current = |own: &String| own.split_once('@').is_some_and(|(_, own)| own == digest);
+    images.iter().find(|image| image.digests.iter().any(is_current))
+}
+
+#[derive(Clone, Copy)]
+enum Question<'a> {
+    NewerTags,
+    Manifest(&'a Platform),
+    Digest,
+}
+
 /// The answer comes from the network, so the caller lets only what it has asked for through.
 async fn look_up(
     context: &ExecutorContext,
     client: &EngineClient,
     tag: &TaggedImageReference<'_>,
-    platform: Option<Platform>,
+    question: Question<'_>,
 ) -> Result<Vec<String>, String> {
     let (bus, (registry, path)) = (context.systemd.bus(), tag.registry_and_path());
     let request = TagRequest {
         registry: registry.to_owned(),
         path,
         tag: tag.tag.to_owned(),
-        platform,
+        platform: if let Question::Manifest(platform) = question {
+            Some(platform.clone())
+        } else {
+            None
+        },
+        wants_head: matches!(question, Question::Digest),
         allows_http: client.is_insecure_registry(registry).await,
         login: find_login(bus, registry).await,
     };
