@@ -30,8 +30,8 @@ pub struct Snap {
     pub version: String,
     #[serde(rename = "type")]
     pub kind: String,
-    /// Set if an administrator holds this snap.
-    pub hold: Option<String>,
+    /// The end of an administrator's hold on this snap. snapd still reports it afterwards.
+    pub hold: Option<Timestamp>,
     pub apps: Vec<SnapApp>,
 }
 
@@ -132,13 +132,14 @@ pub fn plan_refreshes(
     installed: &[Snap],
     offered: &[Snap],
     hold: Option<Timestamp>,
+    now: Timestamp,
     admit: impl Fn(Offer) -> Admission,
 ) -> Vec<Admission> {
     let plan = |old: &Snap| {
         let new =
             offered.iter().find(|new| new.name == old.name && new.revision != old.revision)?;
         let (name, mut admission) = (&old.name, admit(old.refresh_to(new)));
-        let (code, text) = if old.hold.is_some() {
+        let (code, text) = if old.hold.is_some_and(|until| until > now) {
             (
                 KeepBackCode::Held,
                 format!("it is on hold (`snap refresh --unhold {name}` releases it)"),
@@ -175,16 +176,21 @@ mod tests {
     #[test]
     fn held_snaps_and_kernels_are_kept_back() {
         let installed = [
-            snap("lxd", "1"),
+            Snap { hold: Some(Timestamp::MIN), ..snap("lxd", "1") },
             snap("same", "2"),
-            Snap { hold: Some("2315-01-01T00:00:00Z".to_owned()), ..snap("held", "1") },
+            Snap { hold: Some(Timestamp::MAX), ..snap("held", "1") },
             Snap { kind: "kernel".to_owned(), ..snap("pc-kernel", "1") },
         ];
         let offered = ["lxd", "same", "held", "pc-kernel", "stranger"].map(|name| snap(name, "2"));
         let codes = |hold| -> Vec<String> {
-            let all =
-                plan_refreshes(&installed, &offered, hold, crate::container_images::admit_all)
-                    .into_iter();
+            let all = plan_refreshes(
+                &installed,
+                &offered,
+                hold,
+                Timestamp::UNIX_EPOCH,
+                crate::container_images::admit_all,
+            )
+            .into_iter();
             all.map(|own| {
                 own.kept_back.first().map_or("ready", |(_, why)| why.code.as_str()).to_owned()
             })

@@ -121,7 +121,7 @@ async fn find_refreshes(
         (snapd::installed_snaps().await?, snapd::available_refreshes().await?);
     let rules =
         crate::changes::rules::load(context, rules, ("snaps.min_age", settings.snaps.min_age))?;
-    Ok((plan_refreshes(&installed, &offered, foreign, |offer| rules.admit(offer)), hold_error))
+    Ok((plan_refreshes(&installed, &offered, foreign, now, |offer| rules.admit(offer)), hold_error))
 }
 
 pub(crate) struct Snaps;

@@ -51,6 +51,7 @@ def scenario(lab: Lab) -> None:
         # It has replaced the two hours for which snapd holds its refreshes after its first start, and still respects them.
         node.script("snap unset system refresh.hold")
 
+    first.script("snap refresh --hold=2s web; sleep 2")
     with lab.observe(nodes) as observer:
         offer(nodes, 2, GOOD)
         until("all have the new revision", lambda: all(revision(node) == "x2" for node in nodes) and lab.at_rest(), 120, 0.5, first.explain)
