@@ -50,6 +50,7 @@ pub struct SnapChange {
     pub id: String,
     pub kind: String,
     pub summary: String,
+    pub status: String,
     pub ready: bool,
     pub err: Option<String>,
     pub tasks: Vec<SnapTask>,
@@ -86,10 +87,13 @@ impl Snap {
 }
 
 impl SnapChange {
-    /// Returns whether the change may stop services.
+    /// Returns whether the change may stop services now. That of a kernel only waits for the reboot.
     #[must_use]
     pub fn is_disruptive(&self) -> bool {
-        ["refresh", "revert", "install", "remove"].iter().any(|word| self.kind.contains(word))
+        self.status != "Wait"
+            && ["refresh", "revert", "install", "remove"]
+                .iter()
+                .any(|word| self.kind.contains(word))
     }
 
     /// Returns whether a failed refresh has got far enough for the new revision to be at fault.
@@ -198,6 +202,14 @@ mod tests {
         };
         assert_eq!(codes(None), ["ready", "held", "refused"]);
         assert_eq!(codes(Some(Timestamp::MAX)), ["held"; 3]);
+    }
+
+    #[test]
+    fn a_refresh_that_waits_for_the_reboot_does_not_block_it() {
+        for (status, is_disruptive) in [("Doing", true), ("Wait", false)] {
+            let change = serde_json::json!({"kind": "refresh-snap", "status": status});
+            assert_eq!(SnapChange::deserialize(change).unwrap().is_disruptive(), is_disruptive);
+        }
     }
 
     #[test]
