@@ -71,10 +71,11 @@ const NEVER_RESTORED_PATHS: [&str; 15] = [
 ];
 
 /// snapd writes these at each refresh, and has to find them as it left them.
-fn is_unit_of_snap(path: &str) -> bool {
+fn is_file_of_snap(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default();
-    path.starts_with("/etc/systemd/")
-        && ["snap.", "snap-", "var-lib-snapd-snap-"].iter().any(|start| name.starts_with(start))
+    let is_unit =
+        ["snap.", "snap-", "var-lib-snapd-snap-"].iter().any(|start| name.starts_with(start));
+    (path.starts_with("/etc/systemd/") && is_unit) || path.starts_with("/etc/udev/rules.d/70-snap.")
 }
 
 fn is_within_any(path: &str, directories: &[&str]) -> bool {
@@ -244,7 +245,7 @@ impl<'a> FileScanner<'a> {
     pub(crate) fn is_never_restored(&self, path: &str) -> bool {
         let mut in_etc = self.mount_points.range("/etc/".to_owned().."/etc0".to_owned());
         is_within_any(path, &NEVER_RESTORED_PATHS)
-            || is_unit_of_snap(path)
+            || is_file_of_snap(path)
             || self.left_alone.contains(path)
             || in_etc.any(|mount_point| is_path_within_dir(path, mount_point))
     }
@@ -350,5 +351,22 @@ impl<'a> FileScanner<'a> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_units_and_udev_rules_of_snaps_are_left_to_snapd() {
+        for (path, expected) in [
+            ("/etc/systemd/system/snap.lxd.daemon.service", true),
+            ("/etc/udev/rules.d/70-snap.lxd.rules", true),
+            ("/etc/udev/rules.d/70-disks.rules", false),
+            ("/etc/default/snap.conf", false),
+        ] {
+            assert_eq!(is_file_of_snap(path), expected, "{path}");
+        }
     }
 }
