@@ -1,11 +1,21 @@
 //! Finds the system unit that a process belongs to, from `/proc/PID/cgroup` (cgroups(7)).
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 /// Returns the system unit of the process whose `/proc` directory is `proc_dir`.
 #[must_use]
 pub fn systemd_unit_of_process(proc_dir: &Path) -> Option<String> {
     parse_unit_from_cgroup_file(&fs::read_to_string(proc_dir.join("cgroup")).ok()?)
+}
+
+/// Returns the innermost cgroups of all processes, which include the scopes of users' own managers.
+pub fn innermost_cgroups() -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for process in fs::read_dir("/proc")?.flatten() {
+        let text = fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
+        names.extend(text.lines().filter_map(|line| line.rsplit('/').next()).map(str::to_owned));
+    }
+    Ok(names)
 }
 
 /// Returns the first service or scope in the cgroup path. Anything below it, such as a user's units

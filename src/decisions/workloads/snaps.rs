@@ -8,6 +8,7 @@ use lockkeeper_core::{
         ChangeItem, ChangeKind,
         offer::{Admission, Offer, OfferedItem},
     },
+    glob::matches_glob,
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
         version::NamedVersion,
@@ -33,6 +34,9 @@ pub struct Snap {
     /// The end of an administrator's hold on this snap. snapd still reports it afterwards.
     pub hold: Option<Timestamp>,
     pub apps: Vec<SnapApp>,
+    /// One of its programs runs, apart from its services. snapd then refuses a refresh.
+    #[serde(skip)]
+    pub is_in_use: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -80,6 +84,12 @@ impl Snap {
         Offer { kind: ChangeKind::Snap, name: format!("snap {}", self.name), items }
     }
 
+    /// Returns whether `cgroup` is the scope in which snapd runs one of the snap's commands.
+    #[must_use]
+    pub fn runs_command_in(&self, cgroup: &str) -> bool {
+        matches_glob(&format!("snap.{}.*.scope", self.name), cgroup) && !cgroup.contains(".hook.")
+    }
+
     pub fn service_units(&self) -> impl Iterator<Item = String> {
         let services = self.apps.iter().filter(|app| app.daemon.is_some());
         services.map(|app| format!("snap.{}.{}.service", self.name, app.name))
@@ -99,9 +109,12 @@ impl SnapChange {
     /// Returns whether a failed refresh has got far enough for the new revision to be at fault.
     #[must_use]
     pub fn has_failed_by_revision(&self) -> bool {
-        self.tasks
-            .iter()
-            .any(|task| task.status == "Error" && !DOWNLOAD_TASKS.contains(&&*task.kind))
+        let is_busy = self.err.as_ref().is_some_and(|error| error.contains("has running "));
+        !is_busy
+            && self
+                .tasks
+                .iter()
+                .any(|task| task.status == "Error" && !DOWNLOAD_TASKS.contains(&&*task.kind))
     }
 }
 
@@ -160,6 +173,13 @@ pub fn plan_refreshes(
                     "snapd reboots for the snap {name}: run `rebootctl run snap refresh {name}`"
                 ),
             )
+        } else if old.is_in_use {
+            (
+                KeepBackCode::Refused,
+                format!(
+                    "a program of the snap {name} is running: end it, or run `snap refresh --ignore-running {name}`"
+                ),
+            )
         } else {
             return Some(admission);
         };
@@ -209,6 +229,21 @@ mod tests {
         for (status, is_disruptive) in [("Doing", true), ("Wait", false)] {
             let change = serde_json::json!({"kind": "refresh-snap", "status": status});
             assert_eq!(SnapChange::deserialize(change).unwrap().is_disruptive(), is_disruptive);
+        }
+    }
+
+    #[test]
+    fn a_running_program_keeps_its_snap_back_and_is_no_fault_of_the_revision() {
+        let lxd = snap("lxd", "1");
+        assert!(
+            lxd.runs_command_in("snap.lxd.lxc-3f2a.scope")
+                && !lxd.runs_command_in("snap.lxd.daemon.service")
+        );
+        for (error, is_fault) in
+            [("snap \"lxd\" has running apps (lxc)", false), ("cannot stop it", true)]
+        {
+            let change = serde_json::json!({"err": error, "tasks": [{"kind": "unlink-current-snap", "status": "Error"}]});
+            assert_eq!(SnapChange::deserialize(change).unwrap().has_failed_by_revision(), is_fault);
         }
     }
 

@@ -16,7 +16,7 @@ use lockkeeper_core::{
     error::format_error_chain,
     packages::version::NamedVersion,
 };
-use lockkeeper_host::{clock, state_file};
+use lockkeeper_host::{cgroup, clock, state_file};
 use lockkeeper_workloads::{
     container_images::pull::ImagePullReport,
     snaps::{Snap, SnapChange, administrators_hold, ends_soon, hold_end, plan_refreshes},
@@ -117,8 +117,13 @@ async fn find_refreshes(
         state_file::write_state_file(&holds_path(context), &holds)?;
         hold_error = snapd::set_refresh_hold(Some(end)).await?.err;
     }
-    let (installed, offered) =
+    let (mut installed, offered) =
         (snapd::installed_snaps().await?, snapd::available_refreshes().await?);
+    // If they cannot be read, snapd's own refusal remains.
+    let cgroups = cgroup::innermost_cgroups().unwrap_or_default();
+    for snap in &mut installed {
+        snap.is_in_use = cgroups.iter().any(|name| snap.runs_command_in(name));
+    }
     let rules =
         crate::changes::rules::load(context, rules, ("snaps.min_age", settings.snaps.min_age))?;
     Ok((plan_refreshes(&installed, &offered, foreign, now, |offer| rules.admit(offer)), hold_error))

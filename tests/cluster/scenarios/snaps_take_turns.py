@@ -9,14 +9,14 @@ import json
 from pathlib import Path
 
 from lab import snap_store
-from lab.fleet import Lab, each
+from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import until
 
 UNIT = "snap.web.main.service"
 SETTING = "/etc/lockkeeper/conf.d/snaps.toml"
-APP = "type: app\nconfinement: classic\napps:\n  main:\n    command: run\n    daemon: simple\n"
+APP = "type: app\nconfinement: classic\napps:\n  main:\n    command: run\n    daemon: simple\n  tool:\n    command: run\n"
 # It takes its time to stop while /run/slow exists.
 FRAGILE = "until [ -e /run/poison ]; do sleep 1; done; exit 3"
 GOOD = "trap 'while [ -e /run/slow ]; do sleep 1; done; exit 0' TERM; while :; do sleep 1 & wait; done"
@@ -63,6 +63,7 @@ def scenario(lab: Lab) -> None:
     one, other = (node for node in nodes if node is not tried)
     administrators_hold(lab, one)
     without_the_setting(lab, other)
+    program_is_running(lab, tried)
     rollback_and_late_failure(lab, tried)
     age_canary_and_data_step(lab, one, tried)
     failed_rollback(lab, tried)
@@ -141,6 +142,19 @@ def without_the_setting(lab: Lab, node: Node) -> None:
 def install(node: Node, number: int, command: str) -> None:
     offer([node], number, command)
     until(f"it has revision {number}", lambda: revision(node) == f"x{number}" and node.phase() == "steady", 120, 0.5, node.verdicts)
+
+
+def program_is_running(lab: Lab, node: Node) -> None:
+    node.script("systemd-run --quiet snap run web.tool")
+    until("it has its scope", lambda: "snap.web.tool" in node.script("systemctl list-units --type=scope"), 30, 0.5)
+    node.look()
+    until("it has the last case's package", lambda: on(node, "2.0", ["lab-tool"]) and node.phase() == "steady", 90, 0.5, node.explain)
+    last = node.state()["last"]
+    offer([node], 4, GOOD)
+    assert "a program of the snap web is running" in node.rebootctl("status", "--brief").stdout, node.verdicts()
+    assert node.phase() == "steady" and node.state()["last"] == last, node.explain()
+    node.script("systemctl stop 'snap.web.tool*.scope'")
+    lab.say("a running program keeps its snap back, without a cycle")
 
 
 def rollback_and_late_failure(lab: Lab, node: Node) -> None:
