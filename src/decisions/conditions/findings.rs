@@ -243,6 +243,8 @@ finding_codes! {
     /// snapd updates this machine's snaps on its own schedule. They can [take their
     /// turn](snaps.md).
     SnapsRefresh = "snaps-refresh", Note;
+    /// `containers.update` is set, but Watchtower or `podman-auto-update.timer` updates containers too.
+    ContainerUpdaterRuns = "container-updater-runs", Warning;
     /// apt's configuration cannot be read.
     NeighboursUnknown = "neighbours-unknown", Note;
     /// Checks or downloads have failed for a day.

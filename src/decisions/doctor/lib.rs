@@ -13,7 +13,10 @@ pub use self::{
     },
     finding::{DoctorFinding, has_trouble},
     machine::describe_passphrase,
-    updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
+    updaters::{
+        ContainerUpdaters, CronAptActivity, OtherUpdaters, PackageKitActivity,
+        UnattendedUpgradesActivity,
+    },
 };
 
 pub mod drains;

@@ -32,6 +32,26 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
         diagnose_cron_apt(updaters.cron_apt).map(adjust_severity),
         diagnose_package_kit(updaters.package_kit).map(adjust_severity),
         updaters.snaps.then(snap_refresh_finding),
+        updaters
+            .containers
+            .podman
+            .then(|| {
+                container_updater_finding(
+                    "podman-auto-update.timer",
+                    "systemctl disable --now podman-auto-update.timer",
+                )
+            })
+            .map(adjust_severity),
+        updaters
+            .containers
+            .watchtower
+            .then(|| {
+                container_updater_finding(
+                    "Watchtower",
+                    "docker ps | grep watchtower  # remove that container",
+                )
+            })
+            .map(adjust_severity),
     ]
     .into_iter()
     .flatten()
@@ -93,6 +113,13 @@ fn diagnose_package_kit(activity: PackageKitActivity) -> Option<DoctorFinding> {
     let text = "PackageKit can install updates at a reboot if a user requests it (system-update.target); no update is requested now";
     (activity == PackageKitActivity::Idle)
         .then(|| finding(FindingCode::PackageKit, text).with_commands([mask]))
+}
+
+fn container_updater_finding(program: &str, command: &str) -> DoctorFinding {
+    let text = format!(
+        "{program} can update containers too, without a health check, and install an image that lockkeeper has rolled back"
+    );
+    finding(FindingCode::ContainerUpdaterRuns, text).with_commands([command])
 }
 
 fn snap_refresh_finding() -> DoctorFinding {

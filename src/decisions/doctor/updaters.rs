@@ -44,6 +44,15 @@ pub struct OtherUpdaters {
     pub package_kit: PackageKitActivity,
     /// snapd automatically refreshes installed snaps.
     pub snaps: bool,
+    pub containers: ContainerUpdaters,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ContainerUpdaters {
+    /// `podman-auto-update.timer` is enabled.
+    pub podman: bool,
+    /// Watchtower is running.
+    pub watchtower: bool,
 }
 
 impl CronAptActivity {

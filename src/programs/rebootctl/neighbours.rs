@@ -1,5 +1,5 @@
 //! Detects other programs that update this machine automatically (unattended-upgrades, cron-apt,
-//! `PackageKit` and snapd), so that `rebootctl doctor` can warn about them.
+//! `PackageKit`, snapd and the updaters of containers), so that `rebootctl doctor` can warn about them.
 
 use std::{
     fs,
@@ -8,9 +8,10 @@ use std::{
 
 use lockkeeper_core::glob::matches_glob;
 use lockkeeper_doctor::{
-    CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity,
+    ContainerUpdaters, CronAptActivity, OtherUpdaters, PackageKitActivity,
+    UnattendedUpgradesActivity,
 };
-use lockkeeper_host::command::CommandError;
+use lockkeeper_host::{command::CommandError, processes::list_processes};
 use lockkeeper_systemd::unit_files::can_unit_get_started;
 
 use super::migrate::unattended;
@@ -32,7 +33,21 @@ pub async fn detect_other_updaters(
         cron_apt: cron_apt_activity(root),
         package_kit: package_kit_activity(root),
         snaps: snapd && has_snaps(root),
+        containers: ContainerUpdaters::default(),
     })
+}
+
+/// Detects the programs that update this machine's containers.
+pub(crate) fn detect_container_updaters(root: &Path) -> ContainerUpdaters {
+    let timer = "podman-auto-update.timer";
+    let is_installed = ["usr/lib", "lib"]
+        .iter()
+        .any(|dir| root.join(dir).join("systemd/system").join(timer).exists());
+    ContainerUpdaters {
+        podman: is_installed && can_unit_get_started(root, timer),
+        watchtower: list_processes()
+            .is_ok_and(|all| all.iter().any(|process| process.name == "watchtower")),
+    }
 }
 
 async fn unattended_upgrades_activity(

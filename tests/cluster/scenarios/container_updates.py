@@ -43,6 +43,7 @@ def scenario(lab: Lab) -> None:
         docker_hub_has_several_spellings,
         watchtowers_labels_keep_their_meaning,
         project_without_files_needs_a_label,
+        doctor_names_other_updaters,
         rate_limit_pauses_the_pulls,
     )
 
@@ -376,6 +377,19 @@ def project_without_files_needs_a_label(host: Host) -> None:
     host.publish("stack:1", 3, EXIT=1)
     host.apply(ROLLED_BACK)
     host.expect({"stack-web-1": 2, "stack-queue-1": 1})
+
+
+def doctor_names_other_updaters(host: Host) -> None:
+    def warnings() -> str:
+        found = json.loads(host.says("doctor", "--json"))["findings"]
+        return " ".join(f"{one['text']}\n{one['commands'][0]}" for one in found if one["code"] == "container-updater-runs")
+
+    host.node.script("systemctl unmask --quiet podman-auto-update.timer; systemctl enable --quiet podman-auto-update.timer")
+    host.node.script(warnings().splitlines()[1])
+    assert not warnings()
+    host.node.script("cp /usr/bin/sleep /root/watchtower; systemd-run --quiet --service-type=exec --unit=tower /root/watchtower 100")
+    assert "Watchtower" in warnings()
+    host.node.script("systemctl stop tower")
 
 
 def rate_limit_pauses_the_pulls(host: Host) -> None:

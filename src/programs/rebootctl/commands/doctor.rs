@@ -169,6 +169,12 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         clock_synchronised: clock,
         other_updaters: neighbours.map(|found| OtherUpdaters {
             snaps: found.snaps && !settings.as_ref().is_ok_and(|settings| settings.snaps.update),
+            containers: match &settings {
+                Ok(settings) if !settings.containers.update.is_empty() => {
+                    neighbours::detect_container_updaters(root)
+                }
+                _ => found.containers,
+            },
             ..found
         }),
         passphrase: find_volume_with_passphrase(&SystemPathLayout::for_root_dir(root, root, root))
