@@ -11,6 +11,17 @@ use super::restore_policy::RestorePolicy;
 /// a restart loop.
 pub const RESTART_LOOP_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
+/// Starting one of these after each boot would never let the machine come up.
+const SHUTDOWN_TARGETS: [&str; 7] = [
+    "exit.target",
+    "halt.target",
+    "kexec.target",
+    "poweroff.target",
+    "reboot.target",
+    "shutdown.target",
+    "soft-reboot.target",
+];
+
 /// The current properties of a systemd unit. States are the strings that systemd reports.
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent systemd properties")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,7 +121,7 @@ impl SystemdUnit {
             }
             // A target that no unit pulls in was started or isolated by hand, or is the default
             // target.
-            "target" => self.wanted_by.is_empty(),
+            "target" => self.wanted_by.is_empty() && !SHUTDOWN_TARGETS.contains(&&*self.name),
             _ => false,
         };
         kept && (self.active == "active" || self.is_reloading())
@@ -320,6 +331,7 @@ mod tests {
         let device = to_strings(&["sys-subsystem-net-devices-eth0.device"]);
         for unit in [
             running_service("network-online.target"),
+            hand_started_unit("reboot.target"),
             SystemdUnit {
                 file: String::new(),
                 ..unit_in_state("run-x.mount", "active", "mounted")
