@@ -174,6 +174,7 @@ def unit_has_a_successor(server: Server, node: Node) -> None:
     until("the cycle ends", lambda: node.phase() == "steady", 90, 1, node.explain)
     assert "mail.service has taken the place of mail@-.service" in node.journal("-u", "lockkeeper-executor")
     server.is_unhindered()
+    assert node.run("systemctl", "is-failed", "mail@-", check=False).returncode != 0
 
 
 def start_never_ends(server: Server, node: Node) -> None:

@@ -167,6 +167,8 @@ pub(crate) async fn check_network_baseline(
         if let Some(successor) = units.get(owner).and_then(|unit| comparison.successor_of(unit)) {
             info!("{successor} has taken the place of {owner}");
             let _ = or_dbus_failed_error(record_file::excuse_from_verification(context, &[owner]));
+            // lockkeeper's own attempt to start it has failed, and that would count as an outage.
+            let _ = context.systemd.reset_failed_units(&[owner.to_owned()]).await;
         }
     }
     // If no container can start, a restart of the engine would take down those that still run.
