@@ -188,7 +188,7 @@ def start_never_ends(server: Server, node: Node) -> None:
 
 
 def window_is_missed(server: Server, node: Node) -> None:
-    opens = (int(time.time()) + 75) // 60 * 60
+    opens = (int(time.time()) + 105) // 60 * 60
     start = time.strftime("%H:%M", time.gmtime(opens))
     window = f'schedule = {{ catch_up = true, min_remaining = "0s" }}\n[[window]]\nstart = "{start}"\nlength = "1m"\ntime_zone = "UTC"\n'
     node.write("/etc/lockkeeper/conf.d/95-window.toml", window)
@@ -196,7 +196,7 @@ def window_is_missed(server: Server, node: Node) -> None:
     server.offer()
     server.waits_for("outside every maintenance window")
     node.stop()
-    until("the window has closed", lambda: time.time() > opens + 60, 150, 1)
+    until("the window has closed", lambda: time.time() > opens + 60, 180, 1)
     node.start()
     node.wait_up()
     server.is_updated()
