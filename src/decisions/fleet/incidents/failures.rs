@@ -233,7 +233,7 @@ impl<'a> Failure<'a> {
         let reason = own.or_else(|| stored.chain(status).next().cloned()).unwrap_or_default();
         let (step, is_pending) = self.next_step(fleet, &halted_groups);
         Incident {
-            headline: self.headline(fleet, is_out, is_pending),
+            headline: self.headline(is_out, is_pending),
             reasons: vec![(Vec::new(), reason)],
             effects,
             step,
@@ -246,7 +246,7 @@ impl<'a> Failure<'a> {
         }
     }
 
-    fn headline(&self, fleet: &Fleet, is_out: bool, is_pending: bool) -> String {
+    fn headline(&self, is_out: bool, is_pending: bool) -> String {
         let names = |culprits: &mut dyn Iterator<Item = &Culprit<'_>>| {
             abbreviated_list(culprits.map(|culprit| culprit.name), 3)
         };
@@ -268,8 +268,7 @@ impl<'a> Failure<'a> {
             _ if self.culprits.iter().all(is_rolled_back) => ", and was rolled back".to_owned(),
             _ => String::new(),
         };
-        let is_update =
-            fleet.is_standalone || self.halts.iter().all(|(_, halt)| halt.release.is_some());
+        let is_update = self.halts.iter().all(|(_, halt)| halt.release.is_some());
         let what = self
             .entries
             .first()

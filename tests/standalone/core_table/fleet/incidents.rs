@@ -306,3 +306,12 @@ fn doctor_tells_machines_with_similar_names_apart() {
         assert_eq!((findings.len() == 1, findings.last().unwrap().is_told), (is_same, is_same));
     }
 }
+
+#[test]
+fn a_failed_reboot_is_no_failed_update() {
+    let mut fleet = Fleet { is_standalone: true, ..Fleet::default() };
+    add_machine(&mut fleet, "a", |_| ());
+    web_group(&mut fleet).slots.halt = Some(halt("a", NOON));
+
+    assert!(told(&fleet)[0].starts_with("A cycle failed on a"), "{:?}", told(&fleet));
+}
