@@ -168,7 +168,7 @@ def hand_out_keys(company: Company, source: str) -> None:
 
 def another_kind_of_machine(company: Company) -> None:
     company.wait_until_running(company.monthly_release())
-    expect(company.db, "not-in-release", f"1 of them have updates (0 security): {DATABASE}")
+    expect(company.db, "not-in-release", f"1 of them with updates (0 security): {DATABASE}")
     company.lab.install([company.www], [DATABASE])
     company.wait_until_running(company.monthly_release())
     assert company.db.versions([DATABASE]) == {DATABASE: company.in_archive[DATABASE]}
@@ -225,6 +225,9 @@ def illness(company: Company) -> None:
     assert "Channel must be signed again" in problems and "www" in problems, problems
     expect(company.web, "channel-expired")
     assert is_in_trouble(company.web)
+    assert "rebootctl channel refresh" in company.web.rebootctl("status", "--brief").stdout
+    company.www.script(f"cd {SERVER}; rebootctl channel refresh; rebootctl channel publish {WWW}")
+    until("the step was enough", lambda: "channel-expired" not in str(company.web.verdicts()), 60, 1, company.web.explain)
     company.timer("start")
     company.wait_until_running(company.monthly_release())
 

@@ -7,12 +7,13 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime
 
 from lab import monitoring, terminal
 from lab.fleet import Lab, on
 from lab.node import Node
-from lab.repo import SERVICE_UNIT, START_SERVICE
+from lab.repo import PORT, SERVICE_UNIT, START_SERVICE, Repo
 from lab.wait import until
 
 from .unrelated_trouble import Server
@@ -97,7 +98,11 @@ def scenario(lab: Lab) -> None:
         package_is_half_configured,
         disk_is_full,
         update_converts_data,
+        command_is_lost,
+        script_hangs,
+        security_fix_is_overdue,
         reboot_is_overdue,
+        reboot_is_missed,
     ]
     for case in cases:
         lab.say(case.__name__)
@@ -210,9 +215,51 @@ def update_converts_data(admin: Administrator, node: Node) -> None:
     until("it is updated", lambda: on(node, f"2.{admin.version}", [APP]), 90, 0.5, node.explain)
 
 
+def command_is_lost(admin: Administrator, node: Node) -> None:
+    node.rebootctl("run", "--", "sh", "-c", "kill -KILL $PPID", check=False)
+    admin.follows("Command lost", "rebootctl cancel")
+
+
+def script_hangs(admin: Administrator, node: Node) -> None:
+    with admin.setting('packages.stalled_after = "3s"'):
+        node.script("touch /run/lab-hang")
+        admin.offer_app(postinst="if rm /run/lab-hang; then sleep infinity; fi", major=2)
+        admin.follows("Script stalled", STEP.search(admin.reads("Script stalled", "kill "))[1])
+        admin.sees_patching_go_on()
+
+
+def security_fix_is_overdue(admin: Administrator, node: Node) -> None:
+    window = f'window = [{{ start = "{(datetime.now(UTC).hour + 6) % 24}:00", length = "1h" }}]'
+    lab = admin.lab
+    with admin.setting(f'{window}\nfleet.security_limit = "1s"'), closing(Repo(lab.dir / "security", lab.net, PORT + 1)) as security:
+        security.release = lab.repo.release | {"Label": "Debian-Security", "Codename": "bookworm-security"}
+        security.files("lab-tool", "3.0", {"/opt/tool": b"fixed"})
+        security.publish()
+        security.trust(node, "security")
+        node.look()
+        admin.follows("Security updates overdue", "rebootctl apply")
+        until("it is updated", lambda: on(node, "3.0", ["lab-tool"]) and node.phase() == "steady", 90, 0.5, node.explain)
+        node.script("rm /etc/apt/sources.list.d/security.sources")
+
+
 def reboot_is_overdue(admin: Administrator, node: Node) -> None:
     boot = node.boot_id
     with admin.setting('reboot = { when = "never", overdue_after = "1s" }'):
         node.script("touch /run/reboot-required; rebootctl check")
         admin.follows("Reboot overdue", "rebootctl reboot --now")
-        until("it has rebooted", lambda: node.boot_id not in (None, boot) and node.phase() == "steady", 120, 1)
+        wait_for_reboot(node, boot)
+
+
+def reboot_is_missed(admin: Administrator, node: Node) -> None:
+    """logind accepts each request, but nothing follows."""
+    boot, target = node.boot_id, "/run/systemd/system/reboot.target"
+    with admin.setting('reboot.timeout = "10s"'):
+        node.script(f"printf '[Unit]\\nDefaultDependencies=no\\n' > {target}; systemctl daemon-reload; rebootctl reboot --now")
+        line = admin.reads("did not reboot", "systemctl reboot")
+        node.script(f"systemctl stop reboot.target; rm {target}; systemctl daemon-reload")
+        node.run("sh", "-c", STEP.search(line)[1], check=False)
+        wait_for_reboot(node, boot)
+
+
+def wait_for_reboot(node: Node, boot: str | None) -> None:
+    until("it has rebooted", lambda: node.boot_id not in (None, boot) and node.phase() == "steady", 120, 1)
