@@ -21,7 +21,7 @@ WWW = "/srv/www/channel"
 URL = "http://127.0.0.1/channel"
 TIMER = "lockkeeper-channel-refresh@srv-server"
 SLICE = "system.slice/system-lockkeeper\\x2dchannel\\x2drefresh.slice"
-LIFETIMES = ["--valid-for=online=60s", "--valid-for=release=150s", "--valid-for=root=600s"]
+LIFETIMES = ["--valid-for=online=60s", "--valid-for=release=150s", "--valid-for=root=1800s"]
 SITE = "server { listen 80 default_server; root /srv/www; location ~ \\.deb$ { limit_rate %s; } }\n"
 FOLLOW = '[channel]\nname = "stable"\nurls = ["http://{address}/channel"]\n'
 DAILY = "[Timer]\nOnCalendar=\nOnActiveSec=1s\nOnUnitInactiveSec=8s\nRandomizedDelaySec=0\nAccuracySec=1s\n"
