@@ -23,15 +23,19 @@ SLOW_MODELS = (
     "lock_model::",
     "turn_model::",
 )
-# `make test-models` runs it.
-SLOWEST_MODEL = "lock_model::three_nodes_in_two_groups_share_the_slots"
+# `make test-models` runs them. The system tests have the same searches with two nodes.
+SLOWEST_MODELS = (
+    "core_model::scopes::bad_release_reaches_only_one_of_three_nodes",
+    "core_model::scopes::three_nodes_survive_one_fault",
+    "lock_model::three_nodes_in_two_groups_share_the_slots",
+)
 # `make test-long`, and `cargo test` by itself, go through a thousand rounds and search the models deeper.
 SHORTER = {"LOCK_FAULTS_ROUNDS": "120", "MODEL_QUICK": "1"}
 
 
 def suite_of(program: str, test: str) -> str:
     """Returns the make target that runs a test."""
-    if program == "models" and test == SLOWEST_MODEL:
+    if program == "models" and test in SLOWEST_MODELS:
         return LONG
     needs_root = program in ROOT_PROGRAMS or "as_root" in test.split("::")[:-1]
     return SYSTEM if needs_root or (program == "models" and test.startswith(SLOW_MODELS)) else TEST
