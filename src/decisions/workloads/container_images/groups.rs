@@ -285,7 +285,7 @@ fn find_obstacle_of_standalone(container: &Container) -> Option<Obstacle> {
         Some(Obstacle::new("it belongs to no unit: run it from a Quadlet"))
     } else if container.restore_policy.update != Some(true) {
         let why = "it belongs to no unit or Compose project: run it with the label lockkeeper.update=true, or false";
-        // One that removes itself is a command, which takes its image anew each time.
+        // A container with `--rm` is usually a one-off command, so it is not reported.
         Some(Obstacle { is_intended: container.removes_itself, ..Obstacle::new(why) })
     } else {
         None
