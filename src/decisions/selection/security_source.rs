@@ -11,11 +11,12 @@ const INSTALLED_PRIORITY: i32 = 100;
 
 impl PackageSelectionRules {
     /// Says which source of fixes the `configured` archives lack, if any. `support` is distro-info's table of the
-    /// distribution's releases, or empty.
+    /// distribution's releases, or empty. A security archive among the `broken` URLs has a verdict of its own.
     #[must_use]
     pub fn missing_security_source(
         &self,
         configured: &[ConfiguredArchive],
+        broken: &[String],
         support: &str,
         today: Date,
     ) -> Option<String> {
@@ -58,8 +59,11 @@ impl PackageSelectionRules {
         let preferred = configured
             .iter()
             .filter(|own| own.priority >= needed && self.allows_archive(&own.release));
-        let remedy = if self
-            .has_security_archive(&preferred.map(|own| own.release.clone()).collect::<Vec<_>>())
+        let suites = [release, "stable"].map(|name| format!("{name}-security/"));
+        let is_broken = broken.iter().any(|url| suites.iter().any(|suite| url.contains(suite)));
+        let remedy = if is_broken
+            || self
+                .has_security_archive(&preferred.map(|own| own.release.clone()).collect::<Vec<_>>())
         {
             return None;
         } else if self.has_security_archive(&allowed) {

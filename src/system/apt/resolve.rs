@@ -73,9 +73,8 @@ async fn warn_of_missing_archives(
     let archives = releases::query_configured_archives(layout).await?;
     let archives: Vec<_> = archives.into_values().collect();
     let has_allowed = archives.iter().any(|own| rules.allows_archive(&own.release));
-    if broken_sources::broken_source_urls(layout)
-        .any(|url| !has_allowed || url.contains("security"))
-    {
+    let broken: Vec<String> = broken_sources::broken_source_urls(layout).collect();
+    if !has_allowed && !broken.is_empty() {
         return Ok(Vec::new());
     }
     if is_idle && !archives.is_empty() && !has_allowed {
@@ -90,7 +89,7 @@ async fn warn_of_missing_archives(
         fs::read_to_string(table).unwrap_or_default(),
         TimeZone::UTC.to_datetime(clock::wall_clock_now()).date(),
     );
-    let missing = rules.missing_security_source(&archives, &support, today);
+    let missing = rules.missing_security_source(&archives, &broken, &support, today);
     Ok(Vec::from_iter(missing.map(|text| Verdict::new(VerdictCode::NoSecuritySource, text))))
 }
 

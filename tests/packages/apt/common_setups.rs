@@ -409,12 +409,14 @@ async fn a_machine_needs_the_security_archive_of_a_supported_release() {
     host.system.add_source("old", &of_other_release);
     // A broken source is the one cause, if it is the security archive.
     for (suite, is_missing) in [("bookworm-security", false), ("vendor", true)] {
-        let entry = format!("deb file:/nowhere {suite} main\n");
+        let entry = format!("deb file:/nowhere/security-tools {suite} main\n");
         host.system.write("etc/apt/sources.list.d/broken.list", &entry);
         assert_eq!(missing().await.contains("bookworm-security"), is_missing, "{suite}");
         assert!(host.changes_and_warnings().await.1.concat().contains(suite));
     }
     host.system.add_source("security", &own);
+    host.system
+        .write("etc/apt/sources.list.d/broken.list", "deb file:/nowhere vendor-security main\n");
     assert_eq!(missing().await, "");
     for (priority, is_too_low) in [(-1, true), (50, true), (500, false)] {
         let pin =
