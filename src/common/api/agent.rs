@@ -237,6 +237,9 @@ pub struct CheckAndStageDoc {
     /// Additional verdicts, for example that the offered plan is denied, or that the need for a
     /// reboot is unknown.
     pub also: Vec<Verdict>,
+    /// The staged update has begun ahead of the check, so the other fields are from the last one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_postponed: bool,
     /// Details of the staged plan. Filled in by `rebootctl`, not by the agent.
     #[serde(default)]
     pub details: Option<StagedPlanDetails>,

@@ -342,7 +342,11 @@ impl ControlMethods for AgentCallContext {
                 ended.state.phase.name(),
                 job.reason
             ))),
-            None => to_json_reply(&ended.update_check_reply()),
+            None => to_json_reply(&CheckAndStageDoc {
+                is_postponed: ended.finished_update_check_count() <= checks_started_before
+                    && has_begun_staged,
+                ..ended.update_check_reply()
+            }),
         }
     }
 

@@ -163,6 +163,7 @@ impl AgentSnapshot {
             kept_back: self.kept_back_packages(),
             problem: self.state.preparation.problem.clone(),
             also: note.into_iter().chain(also).cloned().collect(),
+            is_postponed: false,
             details: None,
         }
     }

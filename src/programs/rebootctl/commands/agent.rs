@@ -101,7 +101,11 @@ pub async fn check_for_updates(output: OutputFormat) -> Result<u8, CliError> {
         never = draw_progress_bar_forever() => return never,
     };
     clear_progress_line();
-    let doc = response.parse()?;
+    let doc: CheckAndStageDoc = response.parse()?;
+    if doc.is_postponed {
+        let text = "The staged update has begun, and the check follows it: `rebootctl wait` shows the result.\n";
+        return output.print(&doc, |_| text.to_owned());
+    }
     let doc = with_plan_details(doc).await;
     print_plan(output, &doc, false).await?;
     match doc.problem {
@@ -126,8 +130,15 @@ pub async fn show_update_plan(output: OutputFormat) -> Result<u8, CliError> {
             .filter(|verdict| fails(verdict) || verdict.has_code(VerdictCode::SourceSilent)),
     );
     let problem = also.iter().find(|verdict| fails(verdict)).cloned();
-    let doc =
-        CheckAndStageDoc { staged, container_updates, kept_back, problem, also, details: None };
+    let doc = CheckAndStageDoc {
+        staged,
+        container_updates,
+        kept_back,
+        problem,
+        also,
+        is_postponed: false,
+        details: None,
+    };
     let doc = with_plan_details(doc).await;
     print_plan(output, &doc, true).await
 }
