@@ -1,5 +1,7 @@
 //! Parses and compares container image references, such as `registry.example.com/shop/web:1`.
 
+use container_image_dist_ref::ImgRef;
+
 use crate::digest::encode_hex;
 
 /// The number of hex digits in an abbreviated image id.
@@ -21,22 +23,17 @@ pub struct TaggedImageReference<'a> {
 
 impl<'a> TaggedImageReference<'a> {
     /// Parses a container's image reference. Returns `None` if the reference is immutable or not in
-    /// any registry: a digest, an image id, or an image built by Podman.
+    /// any registry: a digest, an image id, an image built by Podman, or no valid reference.
     #[must_use]
     pub fn parse(reference: &'a str) -> Option<Self> {
         let id = reference.len() >= SHORT_IMAGE_ID_LEN
             && reference.bytes().all(|b| b.is_ascii_hexdigit());
-        let fixed = reference.contains('@') || reference.starts_with("sha256:") || id;
-        if fixed || reference.starts_with("localhost/") {
+        let parsed = ImgRef::new(reference).ok().filter(|parsed| parsed.digest().is_none())?;
+        if id || reference.starts_with("sha256:") || reference.starts_with("localhost/") {
             return None;
         }
-        // A colon before a slash introduces the registry's port, not a tag.
-        let name = reference.rfind('/').map_or(0, |slash| slash + 1);
-        let (repository, tag) = match reference[name..].find(':') {
-            Some(colon) => (&reference[..name + colon], &reference[name + colon + 1..]),
-            None => (reference, "latest"),
-        };
-        (!repository.is_empty() && !tag.is_empty()).then_some(Self { repository, tag })
+        let (repository, tag) = reference.split_at_checked(parsed.name().to_str().len())?;
+        Some(Self { repository, tag: tag.strip_prefix(':').unwrap_or("latest") })
     }
 
     /// Returns whether one of an image's `digests` shows that the image was pulled from this
@@ -57,7 +54,11 @@ impl<'a> TaggedImageReference<'a> {
     /// Splits the repository into the registry's host, with its port, and the path there.
     #[must_use]
     pub fn registry_and_path(&self) -> (&'a str, String) {
-        let is_host = |first: &str| first.contains(['.', ':']) || first == "localhost";
+        // A path has no capital letters.
+        let is_host = |first: &str| {
+            first == "localhost"
+                || first.contains(|c: char| ".:".contains(c) || c.is_ascii_uppercase())
+        };
         let split = self.repository.split_once('/').filter(|(first, _)| is_host(first));
         match split.unwrap_or((DOCKER_HUB, self.repository)) {
             (DOCKER_HUB | OLD_DOCKER_HUB, name) => (
@@ -170,17 +171,42 @@ mod tests {
         }
     }
 
+    /// The kinds of spelling in the tests of Docker's `distribution/reference` and Podman's `containers/image`.
     #[test]
     fn references_name_their_registry() {
+        let longest_tag = format!("web:{}", "a".repeat(128));
         for (reference, registry, path) in [
             ("redis:7", "docker.io", "library/redis"),
             ("docker.io/redis", "docker.io", "library/redis"),
+            ("index.docker.io/library/redis", "docker.io", "library/redis"),
             ("gitlab/gitlab-ce", "docker.io", "gitlab/gitlab-ce"),
+            ("library/a/b", "docker.io", "library/a/b"),
+            ("test_com", "docker.io", "library/test_com"),
+            ("test.com:5000", "docker.io", "library/test.com"),
+            ("foo_bar.com:8080", "docker.io", "library/foo_bar.com"),
+            ("localhost:5000", "docker.io", "library/localhost"),
+            ("192.168.0.1:80", "docker.io", "library/192.168.0.1"),
+            ("foo/foo_bar.com:8080", "docker.io", "foo/foo_bar.com"),
+            ("docker---rules/a__b:V1.0_rc-1", "docker.io", "docker---rules/a__b"),
+            ("lowercase:Uppercase", "docker.io", "library/lowercase"),
+            (&longest_tag, "docker.io", "library/web"),
             ("localhost:5000/web", "localhost:5000", "web"),
-            ("registry.example.com/a/b:1", "registry.example.com", "a/b"),
+            ("test:5000/repo:tag", "test:5000", "repo"),
+            ("Foo/bar", "Foo", "bar"),
+            ("xn--n3h.com/myimage:xn--n3h.com", "xn--n3h.com", "myimage"),
+            ("sub-dom1.foo.com/bar/baz/quux:some-long-tag", "sub-dom1.foo.com", "bar/baz/quux"),
+            ("[2001:db8::1]/repo", "[2001:db8::1]", "repo"),
+            ("[2001:db8::1]:5000/repo:tag", "[2001:db8::1]:5000", "repo"),
         ] {
-            let found = TaggedImageReference::parse(reference).unwrap().registry_and_path();
-            assert_eq!(found, (registry, path.to_owned()));
+            let found = TaggedImageReference::parse(reference).map(|own| own.registry_and_path());
+            assert_eq!(found, Some((registry, path.to_owned())), "{reference}");
+        }
+        let invalid = ":justtag Uppercase:tag test:5000/Uppercase/a aa/asdf$$^/aa -docker docker/-a docker./a \
+            docker///a a/b/ _a/b a/b___c [2001:db8::1] [fe80::1%eth0]:5000/repo web:-x web:1?x=y ../web";
+        for reference in
+            invalid.split_whitespace().chain([&*format!("{longest_tag}a"), "a b", "wéb"])
+        {
+            assert_eq!(TaggedImageReference::parse(reference), None, "{reference}");
         }
     }
 }
