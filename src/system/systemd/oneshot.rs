@@ -28,6 +28,8 @@ const SYSLOG_WARNING_PRIORITY: i32 = 4;
 const INITIAL_UNIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_UNIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+pub(crate) type UnitProperties = Vec<(&'static str, Variant<'static>)>;
+
 /// A program to run in a transient one-shot unit.
 #[derive(Debug)]
 pub struct OneshotSpec<'a> {
@@ -90,18 +92,21 @@ pub async fn run_oneshot_unit(
     output: PipeWriter,
 ) -> std::result::Result<OneshotExit, OneshotError> {
     let input = create_stdin(input).map_err(OneshotError::wrap_io_error(oneshot.name))?;
-    run_oneshot_with_stdin_fd(bus, oneshot, input, output).await
+    run_oneshot_with_stdin_fd(bus, oneshot, input, output, Vec::new()).await
 }
 
-/// Like [`run_oneshot_unit`], but takes an open file descriptor as the standard input.
+/// Like [`run_oneshot_unit`], but takes an open file descriptor as the standard input, and `more`
+/// properties, which overrule the usual ones.
 pub(crate) async fn run_oneshot_with_stdin_fd(
     bus: &Connection,
     oneshot: &OneshotSpec<'_>,
     input: Option<OwnedFd>,
     output: PipeWriter,
+    more: UnitProperties,
 ) -> std::result::Result<OneshotExit, OneshotError> {
     let unit = OneshotUnitHandle::new(bus, oneshot.name).await?;
-    let properties = oneshot_unit_properties(oneshot, input, OwnedFd::from(output));
+    let mut properties = oneshot_unit_properties(oneshot, input, OwnedFd::from(output));
+    properties.extend(more);
     let mut poller = UnitPoller::with_timeout(oneshot.limit + ONESHOT_TIMEOUT_GRACE);
     loop {
         match unit.manager.start_transient_unit(oneshot.name, "fail", &properties, &[]).await {

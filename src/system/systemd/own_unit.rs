@@ -59,6 +59,6 @@ impl ExecutorUnit<'_> {
             input: &[],
             limit: self.limit,
         };
-        Ok(scripts::run_script_with_stdin_fd(bus, &spec, input).await?)
+        Ok(scripts::run_script_with_stdin_fd(bus, &spec, input, Vec::new()).await?)
     }
 }

@@ -16,10 +16,10 @@ use lockkeeper_core::{
     reason::Reason,
     text::{self, DurationPrecision},
 };
-use tail::OutputTailReader;
-use zbus::Connection;
+use tail::{MAX_OUTPUT_TAIL_BYTES, OutputTailReader};
+use zbus::{Connection, Fd};
 
-use crate::oneshot::{self, OneshotError, OneshotSpec};
+use crate::oneshot::{self, OneshotError, OneshotSpec, UnitProperties};
 
 mod discovery;
 mod tail;
@@ -34,6 +34,7 @@ const BASE_SCRIPT_ENVIRONMENT: [&str; 3] = [
 ];
 /// The exit status with which systemd reports that a program could not be executed.
 const EXIT_STATUS_EXEC_FAILED: i32 = 203;
+const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 
 /// Returns the three directories of a script set, such as `health.d`, lowest precedence first.
 #[must_use]
@@ -144,7 +145,23 @@ pub async fn run_script_in_unit(
 ) -> Result<ScriptResult, OneshotError> {
     let input =
         oneshot::create_stdin(spec.input).map_err(OneshotError::wrap_io_error(spec.unit))?;
-    run_script_with_stdin_fd(bus, spec, input).await
+    run_script_with_stdin_fd(bus, spec, input, Vec::new()).await
+}
+
+/// Like [`run_script_in_unit`], but as the user `uid`, and without input. Also returns the whole standard
+/// output, so the result has only the standard error.
+pub async fn run_script_as(
+    bus: &Connection,
+    spec: &ScriptSpec<'_>,
+    uid: u32,
+) -> Result<(ScriptResult, String), OneshotError> {
+    let (all, output) = OutputTailReader::start(MAX_DOCUMENT_BYTES)
+        .map_err(OneshotError::wrap_io_error(spec.unit))?;
+    let more = vec![
+        ("User", uid.to_string().into()),
+        ("StandardOutputFileDescriptor", Fd::from(OwnedFd::from(output)).into()),
+    ];
+    Ok((run_script_with_stdin_fd(bus, spec, None, more).await?, all.finish().await))
 }
 
 /// Like [`run_script_in_unit`], but takes an open file descriptor as the standard input.
@@ -152,9 +169,10 @@ pub(crate) async fn run_script_with_stdin_fd(
     bus: &Connection,
     spec: &ScriptSpec<'_>,
     input: Option<OwnedFd>,
+    more: UnitProperties,
 ) -> Result<ScriptResult, OneshotError> {
-    let (tail, output) =
-        OutputTailReader::start().map_err(OneshotError::wrap_io_error(spec.unit))?;
+    let (tail, output) = OutputTailReader::start(MAX_OUTPUT_TAIL_BYTES)
+        .map_err(OneshotError::wrap_io_error(spec.unit))?;
     // systemd refuses a variable that is set twice.
     let is_replaced = |fixed: &str| {
         spec.environment.iter().any(|own| own.split('=').next() == fixed.split('=').next())
@@ -172,7 +190,7 @@ pub(crate) async fn run_script_with_stdin_fd(
         limit: spec.limit,
         user: None,
     };
-    let result = oneshot::run_oneshot_with_stdin_fd(bus, &unit, input, output).await?;
+    let result = oneshot::run_oneshot_with_stdin_fd(bus, &unit, input, output, more).await?;
     let exit = match (&*result.result, result.signal, result.status) {
         ("success", ..) => ScriptExit::Success,
         ("timeout", ..) => ScriptExit::TimedOut(spec.limit),

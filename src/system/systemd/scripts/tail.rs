@@ -12,7 +12,7 @@ use lockkeeper_host::command;
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::watch, task::JoinHandle, time::timeout};
 
 /// How many bytes from the end of a script's output are kept.
-const MAX_OUTPUT_TAIL_BYTES: usize = 8 << 10;
+pub(super) const MAX_OUTPUT_TAIL_BYTES: usize = 8 << 10;
 /// Limits for the excerpt of a script's output that an error message quotes.
 const MAX_OUTPUT_EXCERPT_LINES: usize = 3;
 const MAX_OUTPUT_EXCERPT_CHARS: usize = 300;
@@ -28,11 +28,14 @@ pub(super) struct OutputTailReader {
 
 impl OutputTailReader {
     /// Creates a pipe and starts reading from it. Also returns the write end, for the script.
-    pub fn start() -> io::Result<(Self, PipeWriter)> {
+    pub fn start(limit: usize) -> io::Result<(Self, PipeWriter)> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
         let (sender, kept) = watch::channel(Vec::new());
-        Ok((Self { kept, reading: tokio::spawn(read_pipe_keeping_tail(reader, sender)) }, writer))
+        Ok((
+            Self { kept, reading: tokio::spawn(read_pipe_keeping_tail(reader, sender, limit)) },
+            writer,
+        ))
     }
 
     /// Waits briefly for end of file, and returns the kept output with control characters replaced.
@@ -52,12 +55,16 @@ impl Drop for OutputTailReader {
     }
 }
 
-async fn read_pipe_keeping_tail(mut reader: pipe::Receiver, kept: watch::Sender<Vec<u8>>) {
+async fn read_pipe_keeping_tail(
+    mut reader: pipe::Receiver,
+    kept: watch::Sender<Vec<u8>>,
+    limit: usize,
+) {
     let mut buffer = vec![0; MAX_OUTPUT_TAIL_BYTES];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         kept.send_modify(|kept| {
             kept.extend_from_slice(&buffer[..count]);
-            kept.drain(..kept.len().saturating_sub(MAX_OUTPUT_TAIL_BYTES));
+            kept.drain(..kept.len().saturating_sub(limit));
         });
     }
 }
@@ -80,7 +87,7 @@ mod tests {
 
     #[tokio::test]
     async fn end_of_a_long_output_is_kept_and_the_writer_never_blocks() {
-        let (tail, mut writer) = OutputTailReader::start().unwrap();
+        let (tail, mut writer) = OutputTailReader::start(MAX_OUTPUT_TAIL_BYTES).unwrap();
         let writing = tokio::task::spawn_blocking(move || {
             for _ in 0..100 {
                 writer.write_all(&[b'x'; 10_000]).unwrap();
@@ -97,7 +104,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_output_that_is_held_open_is_not_waited_for() {
-        let (tail, mut writer) = OutputTailReader::start().unwrap();
+        let (tail, mut writer) = OutputTailReader::start(MAX_OUTPUT_TAIL_BYTES).unwrap();
         writer.write_all(b"said").unwrap();
         assert_eq!(tail.finish().await, "said");
         drop(writer);
