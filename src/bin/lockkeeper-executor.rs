@@ -23,6 +23,7 @@ use lockkeeper_core::{
 use lockkeeper_executor::{
     ExecutorContext, UpdateSettings,
     baseline::helper,
+    container_images::projects,
     packages::{at_boot, old_kernels, repair, transaction},
     reboot::kernel_trial::helper::{self as kernel_helper, HelperVerb, KERNEL_SUBCOMMAND},
     serve,
@@ -63,7 +64,7 @@ fn main() -> ExitCode {
             eprintln!("{error:#}");
             ExitCode::from(PROBE_NOT_RUN_EXIT_CODE)
         }
-        Some("slots") => {
+        Some("slots" | projects::APPROVE_SUBCOMMAND) => {
             eprintln!("{error:#}");
             ExitCode::FAILURE
         }
@@ -89,6 +90,7 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
     match args[..] {
         ["slots", ref verb @ ..] => runtime.block_on(run_image_slots_command(verb)),
         [] => runtime.block_on(serve_dbus()),
+        [projects::APPROVE_SUBCOMMAND, directory] => runtime.block_on(approve_projects(directory)),
         [verb, plan] if verb == TransactionDirection::Apply.executor_subcommand() => {
             runtime.block_on(run_package_transaction(plan, TransactionDirection::Apply))
         }
@@ -129,7 +131,7 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
             .block_on(at_boot::main(&system_path_layout(), package_manager_lock_timeout()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | check-data PLAN UNIT | run-repair | run-old-kernels | \
-             system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB] (started by D-Bus and systemd)"
+             system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB | approve-project DIRECTORY] (started by D-Bus and systemd)"
         ),
     }
 }
@@ -196,9 +198,34 @@ async fn run_image_slots_command(verb: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn serve_dbus() -> anyhow::Result<()> {
+async fn connect_system_bus() -> anyhow::Result<zbus::Connection> {
     let bus = zbus::connection::Builder::system().method_timeout(DBUS_TIMEOUT).build().await;
-    let bus = bus.context("cannot reach the system bus")?;
+    bus.context("cannot reach the system bus")
+}
+
+async fn approve_projects(directory: &str) -> anyhow::Result<()> {
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "permission denied: only root can approve a project"
+    );
+    let systemd = Systemd::new(connect_system_bus().await?);
+    let context = ExecutorContext::new(
+        EXECUTOR_STATE_DIR.as_ref(),
+        systemd,
+        Vec::new(),
+        CONFIG_ROOT.as_ref(),
+    );
+    let names =
+        projects::approve_projects(&context, directory).await.map_err(anyhow::Error::from_boxed)?;
+    Ok(writeln!(
+        io::stdout(),
+        "approved: the present files of Compose project {}",
+        names.join(", ")
+    )?)
+}
+
+async fn serve_dbus() -> anyhow::Result<()> {
+    let bus = connect_system_bus().await?;
     let mut stop = signal(SignalKind::terminate())?;
     let state = Path::new(EXECUTOR_STATE_DIR);
     let (workloads, services) = load_workload_settings();

@@ -32,6 +32,17 @@ pub enum RestartPolicy {
     Always,
 }
 
+/// What `docker compose pull` does with the image of a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PullRule {
+    #[default]
+    Always,
+    /// The service can also be built, so a pull may fail.
+    IfPublished,
+    Never,
+}
+
 /// The current state of a container, as reported by its engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Container {
@@ -82,6 +93,7 @@ pub struct Container {
     pub compose: Option<ComposeLabels>,
     /// How Compose has created the container, if `up` has.
     pub compose_origin: Option<ComposeOrigin>,
+    pub pull_rule: PullRule,
     /// The host paths that are bind-mounted into the container.
     pub bind_sources: Vec<PathBuf>,
     /// The id of the container's first process, or 0.
@@ -102,6 +114,11 @@ impl Container {
     #[must_use]
     pub fn workload_name(&self) -> String {
         format!("container {} ({})", self.name, self.engine)
+    }
+
+    /// Returns whether the container is to keep its image while the rest of its project is updated.
+    pub(crate) fn keeps_image(&self) -> bool {
+        self.restore_policy.keeps_image || self.pull_rule != PullRule::Always
     }
 
     /// Returns whether Docker would restart the container after a crash.

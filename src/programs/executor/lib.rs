@@ -11,7 +11,7 @@ pub use self::{
 pub mod baseline;
 mod changes;
 pub mod channel;
-mod container_images;
+pub mod container_images;
 mod context;
 pub mod cycle;
 mod error;

@@ -160,13 +160,13 @@ pub enum CliCommand {
     /// Cancel a requested reboot or rollback that has not started.
     Cancel(OutputFormat),
     /// Allow a failed or rolled-back release, plan, package or container image to be tried again,
-    /// approve an update that converts data, or confirm that an upgrade to a new distribution
+    /// approve an update that converts data or the files of a Compose project, or confirm that an upgrade to a new distribution
     /// release is complete. Then check for updates. A quarantine is lifted for all machines.
     Allow {
         /// A release version, the first digits of a plan id or image digest (as shown by
-        /// `explain`), a package or image name, or the codename of a distribution release
-        /// ("trixie").
-        #[arg(value_name = "VERSION|PLAN|PACKAGE|IMAGE|CODENAME")]
+        /// `explain`), a package or image name, the codename of a distribution release
+        /// ("trixie"), or the path of a Compose project's directory.
+        #[arg(value_name = "VERSION|PLAN|PACKAGE|IMAGE|CODENAME|DIRECTORY")]
         name: String,
         #[command(flatten)]
         output: OutputFormat,

@@ -117,8 +117,16 @@ pub async fn run_image_slots_command(args: &ImageSlotsArgs) -> Result<u8, CliErr
 }
 
 async fn run_executor(executor_args: &[&str]) -> Result<String, CliError> {
+    run_executor_subcommand("slots", executor_args).await
+}
+
+/// Runs the executor as the caller, for what only root may ask of it.
+pub(crate) async fn run_executor_subcommand(
+    name: &str,
+    executor_args: &[&str],
+) -> Result<String, CliError> {
     let output =
-        HostCommand::new(EXECUTOR_PATH).arg("slots").args(executor_args).run_unchecked().await;
+        HostCommand::new(EXECUTOR_PATH).arg(name).args(executor_args).run_unchecked().await;
     let output = output.map_err(CliError::failed)?;
     if output.status.success() {
         Ok(output.stdout)

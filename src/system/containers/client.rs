@@ -24,13 +24,17 @@ use jiff::Timestamp;
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::restore_policies;
 use lockkeeper_workloads::{
-    container::{ComposeLabels, ComposeOrigin, ComposeSource},
+    container::PullRule,
     orphan::unknown_namespace_owners,
     owner,
     record::{Container, ContainerEngine, ContainerHealth, RestartPolicy, StoppedContainer},
 };
 
-use super::{error::ContainerError, podman_compat};
+use super::{
+    compose_labels::{parse_compose_labels, parse_compose_origin},
+    error::ContainerError,
+    podman_compat,
+};
 
 /// The timeout for API requests. It allows for a socket-activated Docker that has to start first.
 const ENGINE_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,6 +78,11 @@ impl EngineClient {
     #[must_use]
     pub fn socket_path(&self) -> &Path {
         &self.socket
+    }
+
+    pub(super) async fn data_directory(&self) -> Result<PathBuf, ContainerError> {
+        let info = self.api.info().await.map_err(self.request_error_mapper("describe itself"))?;
+        Ok(info.docker_root_dir.unwrap_or_default().into())
     }
 
     pub async fn list_running_containers(&self) -> Result<Vec<Container>, ContainerError> {
@@ -308,6 +317,7 @@ fn container_from_response(
         ),
         compose: parse_compose_labels(&labels),
         compose_origin: parse_compose_origin(&labels),
+        pull_rule: PullRule::default(),
         bind_sources: binds.filter_map(|mount| mount.source).map(PathBuf::from).collect(),
         pid: state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default(),
         image_id: strip_digest_prefix(&response.image.unwrap_or_default()),
@@ -385,28 +395,6 @@ fn strip_leading_slash(name: &str) -> String {
     name.trim_start_matches('/').to_owned()
 }
 
-/// Reads a container's Compose labels. Compose and podman-compose use the same labels, but older
-/// versions omit `depends_on`.
-fn parse_compose_labels(labels: &HashMap<String, String>) -> Option<ComposeLabels> {
-    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).map(String::as_str);
-    Some(ComposeLabels::new(label("project")?, label("service")?, label("depends_on")))
-}
-
-/// Returns `None` for a container of `compose run`, and for one that has only inherited the labels of
-/// an image that Compose has built.
-fn parse_compose_origin(labels: &HashMap<String, String>) -> Option<ComposeOrigin> {
-    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).map(String::as_str);
-    let directory =
-        PathBuf::from(label("project.working_dir").filter(|_| label("oneoff") != Some("True"))?);
-    // Older versions store the paths as they were typed, so they may be relative.
-    let paths = |list: &str| list.split_terminator(',').map(|file| directory.join(file)).collect();
-    let files = paths(label("project.config_files")?);
-    let env_files = paths(label("project.environment_file").unwrap_or_default());
-    let source = ComposeSource { directory, files, env_files };
-    let is_compose_1 = label("version").is_some_and(|version| version.starts_with("1."));
-    Some(ComposeOrigin { source, config_hash: label("config-hash")?.to_owned(), is_compose_1 })
-}
-
 /// Strips the `sha256:` prefix, which Podman includes in some responses and omits in others.
 pub(super) fn strip_digest_prefix(id: &str) -> String {
     id.strip_prefix("sha256:").unwrap_or(id).to_owned()
@@ -476,24 +464,6 @@ mod tests {
                 && plain.shares_with.is_empty()
                 && plain.restore_policy == RestorePolicy::default()
         );
-    }
-
-    #[test]
-    fn compose_files_are_resolved_against_the_project_directory() {
-        let origin = |oneoff: &str| {
-            let labels = [
-                ("project.working_dir", "/srv/shop"),
-                ("project.config_files", "compose.yml,/etc/shop.yml"),
-                ("config-hash", "0a"),
-                ("oneoff", oneoff),
-            ];
-            let labels =
-                labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value.to_owned()));
-            parse_compose_origin(&labels.into())
-        };
-        let ComposeSource { files, env_files, .. } = origin("False").unwrap().source;
-        assert_eq!(files, ["/srv/shop/compose.yml", "/etc/shop.yml"].map(PathBuf::from));
-        assert!(env_files.is_empty() && origin("True").is_none());
     }
 
     #[test]

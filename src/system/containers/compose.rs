@@ -1,34 +1,28 @@
-//! Runs Compose on a project, in a transient unit: to compare its containers with its files, and to
-//! recreate them.
+//! Runs Compose on a project, in a transient unit: as its owner, or as root.
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use lockkeeper_host::{
-    accounts::UnixCredentials,
+    state_file::StateFileError,
     trust::{UntrustedFileError, resolve_trusted_program},
 };
 use lockkeeper_systemd::{
     oneshot::OneshotError,
     scripts::{self, ScriptFailure, ScriptSpec},
 };
-use lockkeeper_workloads::{
-    container::{ComposeSource, Container},
-    container_images::compose::{
-        ComposeProject, ComposeStyle, ProjectCheck, ServicesByProfile, config_hashes,
-        find_difference_in_dry_run, find_difference_in_hashes, name_before_interrupted_recreation,
-    },
+use lockkeeper_workloads::container_images::compose::{
+    ComposeProject, ComposeStyle, name_before_interrupted_recreation,
 };
 use zbus::Connection;
 
 use super::{
-    client::EngineClient,
-    compose_files::{ProjectFileError, digest_trusted_files, possible_homes},
-    error::ContainerError,
-    images::DOCKER_CLI,
+    client::EngineClient, compose_approval::Approvals, compose_files::ProjectFiles,
+    error::ContainerError, images::DOCKER_CLI,
 };
 
 /// The paths at which Docker searches for its `compose` plugin.
@@ -42,7 +36,7 @@ const COMPOSE_PLUGIN_PATHS: [&str; 4] = [
 const STANDALONE_COMPOSE_PATHS: [&str; 2] =
     ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
 /// The timeout for Compose commands that change nothing.
-const COMPOSE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const COMPOSE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// `up` waits for health checks and migrations, which must not be cut short.
 const COMPOSE_UP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -53,8 +47,16 @@ pub enum ComposeError {
     NotInstalled,
     #[error("its name contains unsupported characters")]
     BadName,
+    #[error("{} does not exist; a project without any files needs the label lockkeeper.update=true on each service", .0.display())]
+    Missing(PathBuf),
+    #[error("{why}, and whoever can change its files could become root: read them, then run `rebootctl allow {}`", directory.display())]
+    Unapproved { why: String, directory: PathBuf },
     #[error(transparent)]
-    Files(#[from] ProjectFileError),
+    Approval(#[from] StateFileError),
+    #[error("cannot use the approved copy of its files")]
+    Copy(#[source] io::Error),
+    #[error("the output of `docker compose config` cannot be read: {0}")]
+    BadModel(String),
     #[error(transparent)]
     UntrustedProgram(#[from] UntrustedFileError),
     #[error(transparent)]
@@ -70,123 +72,61 @@ pub enum ComposeError {
 }
 
 /// Runs Compose for the projects of one engine.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Compose<'a> {
     pub bus: &'a Connection,
     pub client: &'a EngineClient,
+    pub approvals: Approvals,
+    /// The beginning of the units' names. Two processes need different ones.
+    pub unit_prefix: &'static str,
 }
 
-/// Returns the digest of a project's files, if only users of Docker can change them.
-pub fn digest_project_files(source: &ComposeSource) -> Result<String, ComposeError> {
-    let socket = Path::new("/run/docker.sock");
-    let is_trusted = |user: &UnixCredentials| user.uid == 0 || user.may_write(socket);
-    Ok(digest_trusted_files(Path::new("/"), source, &is_trusted)?)
+/// Returns whether Compose would still read the trusted files that have the digest `files`.
+#[must_use]
+pub fn has_checked_files(project: &ComposeProject, files: &str) -> bool {
+    project.caller.copy.is_some() || {
+        let ProjectFiles { digest, doubt } = ProjectFiles::read(&project.source);
+        doubt.is_none() && (digest == files || project.caller.uid.is_none())
+    }
+}
+
+pub(super) fn is_compose_1(version: &str) -> bool {
+    version.trim_start_matches('v').starts_with("1.")
 }
 
 impl Compose<'_> {
-    /// Checks that the `containers` of one project were created from its files as they are now.
-    /// `last` is the result of an earlier check.
-    pub async fn check_project(
-        &self,
-        containers: &[Container],
-        last: Option<&ProjectCheck>,
-    ) -> Result<ProjectCheck, ComposeError> {
-        let bare = ComposeProject::new(containers, &ServicesByProfile::new(), "/root".into());
-        let (files, config_hashes) =
-            (digest_project_files(&bare.source)?, config_hashes(containers));
-        let is_compose_1 = self.is_compose_1(&bare, COMPOSE_QUERY_TIMEOUT).await?;
-        let still_holds = |last: &&ProjectCheck| {
-            (&last.files, &last.config_hashes, last.is_compose_1)
-                == (&files, &config_hashes, is_compose_1)
-        };
-        if let Some(last) = last.filter(still_holds) {
-            return Ok(last.clone());
-        }
-        let (profiles, mut difference) = (self.list_services(&bare).await?, None);
-        for home in possible_homes(&bare.source) {
-            let project = ComposeProject::new(containers, &profiles, home.clone());
-            match self.find_difference(&project, containers, is_compose_1).await? {
-                None => {
-                    return Ok(ProjectCheck { files, config_hashes, is_compose_1, home, profiles });
-                }
-                found => difference = difference.or(found),
-            }
-        }
-        Err(ComposeError::Changed(difference.unwrap_or_default()))
-    }
-
-    async fn is_compose_1(
+    pub(super) async fn version(
         &self,
         project: &ComposeProject,
         limit: Duration,
-    ) -> Result<bool, ComposeError> {
-        let version = self.run(project, &["version", "--short"], limit).await?;
-        Ok(version.lines().any(|line| line.trim().trim_start_matches('v').starts_with("1.")))
-    }
-
-    async fn list_services(
-        &self,
-        project: &ComposeProject,
-    ) -> Result<ServicesByProfile, ComposeError> {
-        // Warnings are in the same output, and have spaces.
-        let names = |output: String| {
-            output.lines().filter(|line| is_plain_name(line)).map(str::to_owned).collect()
-        };
-        let default = names(self.query(project, &["config", "--services"]).await?);
-        let mut all = ServicesByProfile::from([(String::new(), default)]);
-        // Compose before 1.28 has no profiles.
-        for profile in
-            names(self.query(project, &["config", "--profiles"]).await.unwrap_or_default())
-        {
-            let output =
-                self.query(project, &["--profile", &profile, "config", "--services"]).await;
-            // A profile cannot be used alone if its services need those of another.
-            let output = match output {
-                Err(_) => self.query(project, &["--profile", "*", "config", "--services"]).await?,
-                Ok(output) => output,
-            };
-            let own = &names(output) - &all[""];
-            all.insert(profile, own);
-        }
-        Ok(all)
-    }
-
-    async fn find_difference(
-        &self,
-        project: &ComposeProject,
-        containers: &[Container],
-        is_compose_1: bool,
-    ) -> Result<Option<String>, ComposeError> {
-        let all: BTreeMap<_, _> =
-            project.started.clone().into_iter().chain(project.stopped.clone()).collect();
-        if is_compose_1 {
-            let services = all.into_keys().collect::<Vec<_>>().join(",");
-            let output = self.query(project, &["config", "--hash", &services]).await?;
-            let orphan = containers.iter().find(|own| own.is_started() && !project.starts(own));
-            let orphan = orphan.map(|own| format!("{} is not in them", own.name));
-            return Ok(orphan.or_else(|| find_difference_in_hashes(&output, project, containers)));
-        }
-        let arguments =
-            up_arguments(&["--dry-run", "--ansi", "never", "up", "--no-start"], &all, false);
-        let output = self.run(project, &arguments, COMPOSE_QUERY_TIMEOUT).await?;
-        Ok(find_difference_in_dry_run(&output, containers))
+    ) -> Result<String, ComposeError> {
+        // This gets no options, because Compose would read the files that they name.
+        Ok(self.run_program(project, &["version", "--short"], limit).await?.0.trim().to_owned())
     }
 
     /// Brings the project's containers to the images that their references point to now, as `up -d`
     /// does. Nothing is pulled or built. `files` is the digest that the project's files must have.
     pub async fn up(&self, project: &ComposeProject, files: &str) -> Result<(), ComposeError> {
-        if digest_project_files(&project.source)? != files {
+        if !has_checked_files(project, files) {
             return Err(ComposeError::Changed("during the update".to_owned()));
         }
         // This also waits for an `up` that has outlived its caller, because the unit is the same.
-        let is_compose_1 = self.is_compose_1(project, COMPOSE_UP_TIMEOUT).await?;
+        let is_compose_1 = is_compose_1(&self.version(project, COMPOSE_UP_TIMEOUT).await?);
         self.clean_up_interrupted_recreations(&project.name).await?;
-        let arguments = up_arguments(&["up", "--detach"], &project.started, is_compose_1);
-        self.run(project, &arguments, COMPOSE_UP_TIMEOUT).await?;
+        let up = async |mode, services: &BTreeMap<String, usize>| {
+            let mut start = vec!["up", mode];
+            start.extend(project.omits_dependencies.then_some("--no-deps"));
+            self.run(project, &up_arguments(&start, services, is_compose_1), COMPOSE_UP_TIMEOUT)
+                .await
+        };
+        up("--detach", &project.started).await?;
         if !project.stopped.is_empty() {
-            let all = project.started.clone().into_iter().chain(project.stopped.clone()).collect();
-            let arguments = up_arguments(&["up", "--no-start"], &all, is_compose_1);
-            self.run(project, &arguments, COMPOSE_UP_TIMEOUT).await?;
+            let mut services = project.stopped.clone();
+            // Older versions recreate a service, and leave it stopped, if its dependencies differ from the last `up`.
+            if !project.omits_dependencies {
+                services.extend(project.started.clone());
+            }
+            up("--no-start", &services).await?;
         }
         Ok(())
     }
@@ -207,52 +147,73 @@ impl Compose<'_> {
         Ok(())
     }
 
-    async fn query(
+    /// Returns the standard output.
+    pub(super) async fn query(
         &self,
         project: &ComposeProject,
-        subcommand: &[&str],
+        subcommand: &[impl AsRef<str>],
     ) -> Result<String, ComposeError> {
-        self.run(project, subcommand, COMPOSE_QUERY_TIMEOUT).await
+        Ok(self.run(project, subcommand, COMPOSE_QUERY_TIMEOUT).await?.0)
     }
 
-    async fn run(
+    /// Returns the standard output and the standard error.
+    pub(super) async fn run(
         &self,
         project: &ComposeProject,
         subcommand: &[impl AsRef<str>],
         limit: Duration,
-    ) -> Result<String, ComposeError> {
-        let ComposeProject { name, source, home, .. } = project;
+    ) -> Result<(String, String), ComposeError> {
+        let ComposeProject { name, source, caller, .. } = project;
+        let option = |name: &str, path: &PathBuf| format!("--{name}={}", path.display());
+        let mut options =
+            vec![format!("--project-name={name}"), option("project-directory", &source.directory)];
+        if let Some(copy) = &caller.copy {
+            options.extend([option("file", copy), option("env-file", &copy.with_extension("env"))]);
+        } else {
+            options.extend(source.files.iter().map(|file| option("file", file)));
+            options.extend(source.env_files.iter().map(|file| option("env-file", file)));
+        }
+        let words = options.iter().map(String::as_str).chain(subcommand.iter().map(AsRef::as_ref));
+        self.run_program(project, &words.collect::<Vec<_>>(), limit).await
+    }
+
+    async fn run_program(
+        &self,
+        project: &ComposeProject,
+        arguments: &[&str],
+        limit: Duration,
+    ) -> Result<(String, String), ComposeError> {
+        let ComposeProject { name, source, caller, .. } = project;
         if !is_plain_name(name) {
             return Err(ComposeError::BadName);
         }
         let (program, plugin) = find_compose_program(project.style == ComposeStyle::Version1)?;
-        let option = |name: &str, path: &PathBuf| format!("--{name}={}", path.display());
-        let mut options =
-            vec![format!("--project-name={name}"), option("project-directory", &source.directory)];
-        options.extend(source.files.iter().map(|file| option("file", file)));
-        options.extend(source.env_files.iter().map(|file| option("env-file", file)));
-        let words = options.iter().map(String::as_str).chain(subcommand.iter().map(AsRef::as_ref));
+        let uid = caller.uid.unwrap_or_default();
+        // Docker runs the plugins in this directory.
+        let config = if uid == 0 { Path::new("/root") } else { &caller.home }.join(".docker");
         let spec = ScriptSpec {
-            unit: &format!("lockkeeper-compose-{name}.service"),
+            unit: &format!("{}-{name}.service", self.unit_prefix),
             description: &format!("lockkeeper: Compose project {name}"),
             program: &program,
-            arguments: &plugin.into_iter().chain(words).collect::<Vec<_>>(),
+            arguments: &plugin.iter().chain(arguments).copied().collect::<Vec<_>>(),
             environment: &[
                 &self.client.docker_host_variable(),
-                "DOCKER_CONFIG=/root/.docker",
-                &format!("HOME={}", home.display()),
+                &format!("DOCKER_CONFIG={}", config.display()),
+                &format!("HOME={}", caller.home.display()),
                 &format!("PWD={}", source.directory.display()),
                 &format!("COMPOSE_COMPATIBILITY={}", project.style == ComposeStyle::Compatible),
             ],
             input: &[],
             limit,
         };
-        let ended = scripts::run_script_in_unit(self.bus, &spec).await?;
-        ended.failure().map_or(Ok(ended.output), |failure| Err(ComposeError::Failed(failure)))
+        let (ended, output) = scripts::run_script_as(self.bus, &spec, uid).await?;
+        ended
+            .failure()
+            .map_or(Ok((output, ended.output)), |failure| Err(ComposeError::Failed(failure)))
     }
 }
 
-fn up_arguments(
+pub(super) fn up_arguments(
     start: &[&str],
     services: &BTreeMap<String, usize>,
     is_compose_1: bool,
@@ -264,7 +225,7 @@ fn up_arguments(
     options.chain(scales).chain(services.keys().cloned()).collect()
 }
 
-fn is_plain_name(word: &str) -> bool {
+pub(super) fn is_plain_name(word: &str) -> bool {
     !word.is_empty()
         && !word.starts_with('-')
         && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))

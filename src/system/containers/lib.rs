@@ -28,7 +28,10 @@ use lockkeeper_workloads::record::{Container, ContainerEngine, StoppedContainer,
 mod addresses;
 mod client;
 pub mod compose;
+pub mod compose_approval;
+mod compose_check;
 mod compose_files;
+mod compose_labels;
 mod error;
 mod events;
 #[cfg(test)]
@@ -42,6 +45,7 @@ pub mod snapd;
 mod sockets;
 pub mod standalone;
 mod test_container;
+mod yaml;
 
 const PODMAN_SOCKET_UNIT: &str = "podman.socket";
 /// How long systemd may take to start `podman.socket`.

@@ -8,7 +8,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::container::{ComposeSource, Container, RestartPolicy};
+use super::compose_model::{ServiceModels, ServiceRole};
+use crate::container::{ComposeLabels, ComposeSource, Container, RestartPolicy};
 
 /// The services of each profile. The name of the default profile is empty.
 pub type ServicesByProfile = BTreeMap<String, BTreeSet<String>>;
@@ -18,13 +19,33 @@ pub type ServicesByProfile = BTreeMap<String, BTreeSet<String>>;
 pub struct ComposeProject {
     pub name: String,
     pub source: ComposeSource,
-    /// The value of `~` and `$HOME`.
-    pub home: PathBuf,
+    #[serde(flatten)]
+    pub caller: ComposeCaller,
     pub style: ComposeStyle,
     /// The services that run, and the one-shot services, with the number of their containers.
     pub started: BTreeMap<String, usize>,
-    /// The services that are recreated but not started, unless another one depends on them.
+    /// The services that are recreated but not started.
     pub stopped: BTreeMap<String, usize>,
+    /// The one-shot services that have no container which has completed. They may never have worked
+    /// with the old images, so a rollback does not run them.
+    #[serde(default)]
+    pub unproven: BTreeSet<String>,
+    /// A started service depends on one that must not be started.
+    #[serde(default)]
+    pub omits_dependencies: bool,
+}
+
+/// How Compose is called for a project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComposeCaller {
+    /// The value of `~` and `$HOME`.
+    pub home: PathBuf,
+    /// `None` stands for root in what an older version has stored, whose digests of files differ.
+    #[serde(default)]
+    pub uid: Option<u32>,
+    /// The model that root has approved, which takes the place of the project's files.
+    #[serde(default)]
+    pub copy: Option<PathBuf>,
 }
 
 /// Which Compose has created a project. It decides the names of the containers.
@@ -50,23 +71,42 @@ pub struct ProjectChecks {
 ///
 /// Compose cannot tell that any more after it has been upgraded, or after a tag has moved for another
 /// project. So the record holds until a file or a container changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ProjectCheck {
     /// The digest of all the project's files.
     pub files: String,
     pub config_hashes: BTreeMap<String, String>,
     pub is_compose_1: bool,
-    pub home: PathBuf,
+    #[serde(flatten)]
+    pub caller: ComposeCaller,
     pub profiles: ServicesByProfile,
+    /// The profiles with which the model is read.
+    pub used_profiles: Vec<String>,
+    /// The digest of the model, and the version of Compose that has printed it.
+    pub model: String,
+    pub version: String,
+    pub services: ServiceModels,
 }
 
 fn service_of(container: &Container) -> &str {
     container.compose.as_ref().map_or("", |labels| &labels.service)
 }
 
+pub(super) fn containers_of<'a>(
+    all: &'a [Container],
+    service: &'a str,
+) -> impl Iterator<Item = &'a Container> {
+    all.iter().filter(move |container| service_of(container) == service)
+}
+
+pub(super) fn has_completed(container: &Container) -> bool {
+    (container.status.as_str(), container.exit_code) == ("exited", 0)
+        && matches!(container.policy, RestartPolicy::No | RestartPolicy::OnFailure)
+}
+
 /// Returns Compose's hash of the configuration of each service.
-#[must_use]
-pub fn config_hashes(containers: &[Container]) -> BTreeMap<String, String> {
+fn config_hashes(containers: &[Container]) -> BTreeMap<String, String> {
     let hash = |container: &Container| {
         let origin = container.compose_origin.as_ref()?;
         Some((service_of(container).to_owned(), origin.config_hash.clone()))
@@ -74,31 +114,95 @@ pub fn config_hashes(containers: &[Container]) -> BTreeMap<String, String> {
     containers.iter().filter_map(hash).collect()
 }
 
-impl ComposeProject {
-    /// Selects the services of `containers`, which are all those of one project. A profile counts
-    /// as active if all its services have containers, and one of them runs.
-    #[must_use]
-    pub fn new(containers: &[Container], profiles: &ServicesByProfile, home: PathBuf) -> Self {
-        let of = |service: &str| -> Vec<&Container> {
-            containers.iter().filter(|container| service_of(container) == service).collect()
-        };
-        let runs = |service: &String| of(service).iter().any(|container| container.is_started());
-        let has_completed = |container: &&Container| {
-            (container.status.as_str(), container.exit_code) == ("exited", 0)
-                && matches!(container.policy, RestartPolicy::No | RestartPolicy::OnFailure)
-        };
-        let mut project = Self { home, ..Self::default() };
-        for (profile, services) in profiles {
-            let is_active = profile.is_empty()
-                || (services.iter().any(runs) && services.iter().all(|own| !of(own).is_empty()));
-            for service in services.iter().filter(|service| !of(service).is_empty()) {
-                let own = of(service);
-                let starts = runs(service) || (is_active && own.iter().all(has_completed));
-                let list = if starts { &mut project.started } else { &mut project.stopped };
-                list.insert(service.clone(), own.len());
+impl ProjectCheck {
+    /// Notes that the project's `containers` were created from the model.
+    pub fn note_containers(&mut self, containers: &[Container]) {
+        self.config_hashes.extend(config_hashes(containers));
+        for (name, service) in &mut self.services {
+            if let Some(own) = containers_of(containers, name).next() {
+                service.image_id.clone_from(&own.image_id);
             }
         }
-        project.stopped.retain(|service, _| !project.started.contains_key(service));
+    }
+
+    /// Returns whether none of the project's `containers` has got another configuration since this check.
+    #[must_use]
+    pub fn covers(&self, containers: &[Container]) -> bool {
+        config_hashes(containers)
+            .iter()
+            .all(|(service, hash)| self.config_hashes.get(service) == Some(hash))
+    }
+
+    /// Returns the one-shot services that have no container, as after a prune.
+    pub fn pruned_services<'a>(
+        &'a self,
+        containers: &'a [Container],
+    ) -> impl Iterator<Item = &'a String> {
+        let one_shot = self.services.iter().filter(|(_, own)| own.role == ServiceRole::OneShot);
+        one_shot
+            .map(|(name, _)| name)
+            .filter(|name| containers_of(containers, name).next().is_none())
+    }
+
+    /// Adds to a project's `containers` how their images are pulled, and a container without an id for
+    /// each pruned service. That has no image either, unless another container shares it.
+    pub fn complete(&self, containers: &mut Vec<Container>) {
+        let ComposeProject { name: project, style, .. } = ComposeProject::new(containers, self);
+        let separator = if style == ComposeStyle::Current { '-' } else { '_' };
+        let origin = containers
+            .iter()
+            .find(|own| own.is_started())
+            .and_then(|own| own.compose_origin.clone());
+        let placeholder = |name: &String| {
+            let (service, stem) = (&self.services[name], format!("{project}{separator}{name}"));
+            let image = service.image.clone().unwrap_or_else(|| stem.clone());
+            let sharer = containers.iter().find(|own| own.image == image);
+            Container {
+                name: service
+                    .container_name
+                    .clone()
+                    .unwrap_or_else(|| format!("{stem}{separator}1")),
+                image_id: sharer.map(|own| own.image_id.clone()).unwrap_or_default(),
+                image,
+                compose: Some(ComposeLabels::new(&project, name, None)),
+                compose_origin: origin.clone(),
+                ..Container::default()
+            }
+        };
+        let pruned: Vec<_> = self.pruned_services(containers).map(placeholder).collect();
+        containers.extend(pruned);
+        for container in containers {
+            let Some(own) = self.services.get(service_of(container)) else { continue };
+            // One service that pulls an image does so for all.
+            let sharers = self.services.values().filter(|other| other.image == own.image);
+            container.pull_rule = sharers.map(|other| other.pull_rule).min().unwrap_or_default();
+        }
+    }
+}
+
+impl ComposeProject {
+    /// Selects the services of `containers`, which are all those of one project.
+    #[must_use]
+    pub fn new(containers: &[Container], check: &ProjectCheck) -> Self {
+        let mut project = Self { caller: check.caller.clone(), ..Self::default() };
+        for (name, service) in &check.services {
+            let own: Vec<_> = containers_of(containers, name).collect();
+            let runs = own.iter().any(|container| container.is_started());
+            if own.is_empty() {
+                continue;
+            }
+            if !runs && service.role != ServiceRole::OneShot {
+                project.stopped.insert(name.clone(), own.len());
+                continue;
+            }
+            project.started.insert(name.clone(), own.len());
+            if !runs && !own.into_iter().all(has_completed) {
+                project.unproven.insert(name.clone());
+            }
+        }
+        let mut needs = project.started.keys().flat_map(|name| check.services[name].needs.keys());
+        project.omits_dependencies = needs
+            .any(|need| check.services.contains_key(need) && !project.started.contains_key(need));
         let first = containers.iter().find(|container| container.is_started());
         let Some((labels, origin)) =
             first.and_then(|own| own.compose.as_ref().zip(own.compose_origin.as_ref()))
@@ -122,11 +226,28 @@ impl ComposeProject {
     pub fn starts(&self, container: &Container) -> bool {
         self.started.contains_key(service_of(container))
     }
+
+    #[must_use]
+    pub fn starts_in_a_rollback(&self, container: &Container) -> bool {
+        self.starts(container) && !self.unproven.contains(service_of(container))
+    }
+
+    /// Returns the arguments for a rollback.
+    #[must_use]
+    pub fn for_rollback(&self) -> Self {
+        let mut project = self.clone();
+        project
+            .stopped
+            .extend(self.unproven.iter().filter_map(|name| project.started.remove_entry(name)));
+        project.omits_dependencies |= !self.unproven.is_empty();
+        project
+    }
 }
 
 /// Returns the first difference between `containers` and their files that the output of
 /// `up --dry-run --no-start` shows. Output that does not call each running container `Running` never
-/// counts as no difference.
+/// counts as no difference. A container is only created if it is a dependency that has been removed, and its
+/// networks may have been pruned with it.
 #[must_use]
 pub fn find_difference_in_dry_run(output: &str, containers: &[Container]) -> Option<String> {
     let event = |line| {
@@ -135,10 +256,12 @@ pub fn find_difference_in_dry_run(output: &str, containers: &[Container]) -> Opt
         ["Container", "Network", "Volume"].contains(&kind).then_some((kind, name, action))
     };
     let events: Vec<_> = output.lines().filter_map(event).collect();
+    let is_pruned =
+        events.iter().any(|(kind, _, action)| (*kind, *action) == ("Container", "Creating"));
     let change = events.iter().find_map(|(kind, name, action)| {
         let verb = match *action {
             "Recreate" | "Removing" => "recreate",
-            "Creating" => "create",
+            "Creating" if *kind == "Volume" || !is_pruned => "create",
             _ => return None,
         };
         Some(format!("Compose would {verb} {} {name}", kind.to_lowercase()))
@@ -178,7 +301,10 @@ pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::container::{ComposeLabels, ComposeOrigin, testing::running_container};
+    use crate::{
+        container::{ComposeOrigin, PullRule, testing::running_container},
+        container_images::compose_model::read_services,
+    };
 
     pub fn service(project: &str, name: &str, image: &str) -> Container {
         let source =
@@ -200,31 +326,51 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn running_and_one_shot_services_are_started_and_stopped_ones_are_not() {
+    fn pruned_jobs_run_in_an_update_but_not_in_its_rollback() {
         let own = |name| service("shop", name, "x");
-        let containers = [
+        let mut containers = vec![
             own("web"),
             own("web"),
-            exited(own("migrate"), 0),
-            exited(own("killed"), 137),
-            Container { policy: RestartPolicy::UnlessStopped, ..exited(own("paused"), 0) },
-            own("metrics"),
-            exited(own("metrics-setup"), 0),
-            exited(own("wipe"), 0),
+            exited(own("seed"), 0),
+            exited(own("db"), 0),
             exited(own("orphan"), 0),
         ];
-        let profiles = [
-            ("", "web migrate killed paused never-started"),
-            ("monitoring", "metrics metrics-setup"),
-            ("tools", "wipe"),
-        ];
-        let profiles = profiles
-            .map(|(name, all)| (name.to_owned(), all.split(' ').map(str::to_owned).collect()));
-        let project = ComposeProject::new(&containers, &profiles.into(), PathBuf::new());
-        let started = [("metrics", 1), ("metrics-setup", 1), ("migrate", 1), ("web", 2)];
-        assert_eq!(project.started, started.map(|(name, count)| (name.to_owned(), count)).into());
-        assert_eq!(project.stopped.keys().collect::<Vec<_>>(), ["killed", "paused", "wipe"]);
-        assert!(project.name == "shop" && project.style == ComposeStyle::Current);
+        let services = read_services(&serde_json::json!({"services": {
+            "web": {"image": "x", "pull_policy": "never"},
+            "seed": {"image": "x"},
+            "migrate": {"image": "y:1", "pull_policy": "never"},
+            "db": {"image": "x"},
+            "never-started": {"image": "x"},
+        }}));
+        let mut check = ProjectCheck { services, ..ProjectCheck::default() };
+        for name in ["seed", "migrate"] {
+            check.services.get_mut(name).unwrap().role = ServiceRole::OneShot;
+        }
+        check.complete(&mut containers);
+        assert_eq!((&*containers[5].name, containers.len()), ("shop-migrate-1", 6));
+        assert_eq!(
+            [containers[0].pull_rule, containers[5].pull_rule],
+            [PullRule::Always, PullRule::Never]
+        );
+        let describe = |own: &ComposeProject| {
+            format!("{:?} {:?} {}", own.started, own.stopped, own.omits_dependencies)
+        };
+        let project = ComposeProject::new(&containers, &check);
+        assert_eq!(describe(&project), r#"{"migrate": 1, "seed": 1, "web": 2} {"db": 1} false"#);
+        assert_eq!(
+            describe(&project.for_rollback()),
+            r#"{"seed": 1, "web": 2} {"db": 1, "migrate": 1} true"#
+        );
+        check.services.get_mut("web").unwrap().needs.insert("db".to_owned(), false);
+        assert!(ComposeProject::new(&containers, &check).omits_dependencies);
+    }
+
+    #[test]
+    fn a_check_without_a_model_opens() {
+        let stored =
+            r#"{"files":"a","config_hashes":{},"is_compose_1":false,"home":"/root","profiles":{}}"#;
+        let check: ProjectCheck = serde_json::from_str(stored).unwrap();
+        assert_eq!(check.caller, ComposeCaller { home: "/root".into(), uid: None, copy: None });
     }
 
     #[test]
@@ -241,6 +387,7 @@ pub(super) mod tests {
                 " Container p-db-1 Running\n Volume p_data Creating",
                 Some("Compose would create volume p_data"),
             ),
+            (" Network p_x Creating\n Container p-job-1 Creating\n Container p-db-1 Running", None),
             ("", Some("Compose does not confirm p-db-1")),
         ] {
             assert_eq!(find_difference_in_dry_run(output, &containers).as_deref(), expected);

@@ -177,10 +177,10 @@ impl ContainerGroup {
         self.containers.iter().filter(move |own| is_same_image_reference(&own.image, reference))
     }
 
-    /// Returns the container whose label keeps `reference` from being updated in its project.
+    /// Returns the container whose label or definition keeps `reference` from being updated in its project.
     pub(super) fn keeper_of(&self, reference: &str) -> Option<&Container> {
         let is_project = matches!(self.kind, GroupKind::Project(_));
-        self.users_of(reference).find(|own| is_project && own.restore_policy.keeps_image)
+        self.users_of(reference).find(|own| is_project && own.keeps_image())
     }
 
     fn find_obstacle(&self, all: &[Container], facts: &MachineFacts<'_>) -> Option<Obstacle> {
@@ -275,7 +275,12 @@ impl ContainerGroup {
 }
 
 pub(super) fn describe_kept_image(container: &Container) -> String {
-    format!("a label of Watchtower's keeps {} on its image", container.name)
+    let keeper = if container.restore_policy.keeps_image {
+        "a label of Watchtower's"
+    } else {
+        "its pull_policy or build"
+    };
+    format!("{keeper} keeps {} on its image", container.name)
 }
 
 fn find_obstacle_of_standalone(container: &Container) -> Option<Obstacle> {

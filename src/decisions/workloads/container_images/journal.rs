@@ -121,6 +121,9 @@ pub struct ExpectedContainer {
     pub reference: String,
     /// The container may exit with status 0.
     pub is_one_shot: bool,
+    /// A rollback does not start it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unproven: bool,
     /// The published ports on which its predecessor listened.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open_ports: Vec<u16>,

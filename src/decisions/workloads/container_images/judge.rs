@@ -40,11 +40,19 @@ impl StartedUpdate {
         images.find(|image| is_same_image_reference(&image.name, &container.reference))
     }
 
+    #[must_use]
+    pub fn is_going_back(&self) -> bool {
+        matches!(self.step, UpdateStep::RollingBack | UpdateStep::RolledBack)
+    }
+
     /// Returns the id that `image` has after the update's last step.
     #[must_use]
     pub fn wanted_id<'a>(&self, image: &'a ChangeItem) -> &'a String {
-        let is_back = matches!(self.step, UpdateStep::RollingBack | UpdateStep::RolledBack);
-        if is_back && !self.staying.contains(&image.name) { &image.old } else { &image.new }
+        if self.is_going_back() && !self.staying.contains(&image.name) {
+            &image.old
+        } else {
+            &image.new
+        }
     }
 
     /// Has a rollback undo only the `suspects` at first. One that may lose data is asked for, and undoes all.
@@ -64,7 +72,9 @@ impl StartedUpdate {
         now: Timestamp,
     ) -> UpdateHealth {
         let mut health = UpdateHealth { failures: Vec::new(), is_healthy: true };
-        for expected in &self.containers {
+        for expected in
+            self.containers.iter().filter(|own| !(own.is_unproven && self.is_going_back()))
+        {
             let name = expected.name.clone();
             let Some(container) = observed.iter().find(|container| container.name == name) else {
                 let text = "no longer exists".to_owned();
@@ -150,6 +160,7 @@ mod tests {
             name: name.to_owned(),
             reference: reference.to_owned(),
             is_one_shot: name == "migrate",
+            is_unproven: false,
             open_ports: Vec::new(),
         };
         StartedUpdate {

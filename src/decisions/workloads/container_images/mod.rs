@@ -2,6 +2,7 @@
 //! be, and whether they have come back. The executor carries them out.
 
 pub mod compose;
+pub mod compose_model;
 pub mod groups;
 pub mod journal;
 pub mod judge;

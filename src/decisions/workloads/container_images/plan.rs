@@ -80,7 +80,7 @@ fn refuse_shared_image(
     item: ChangeItem,
 ) -> Option<(ChangeItem, KeepBackReason)> {
     let keeper = describe_kept_image(group.keeper_of(&item.name)?);
-    let other = &group.users_of(&item.name).find(|own| !own.restore_policy.keeps_image)?.name;
+    let other = &group.users_of(&item.name).find(|own| !own.keeps_image())?.name;
     let text =
         format!("{keeper}, and {other} has the same one: label both, or give them different tags");
     Some((item, KeepBackReason::new(KeepBackCode::Refused, text)))
@@ -162,6 +162,13 @@ impl PlanFacts<'_> {
         for reference in group.references() {
             let mut users = group.users_of(reference);
             let first = users.next()?;
+            if first.image_id.is_empty() {
+                let why = format!(
+                    "{} and its image {reference} have been removed: run `docker compose up -d`",
+                    first.name
+                );
+                return Some(Obstacle::new(why));
+            }
             if let Some(other) = users.find(|other| other.image_id != first.image_id) {
                 let (first, other) = (&first.name, &other.name);
                 let why = format!(
@@ -172,8 +179,13 @@ impl PlanFacts<'_> {
             let goes_along = admission.items().next().is_some()
                 && admission.items().all(|image| image.name != reference);
             if goes_along && self.tagged(reference) != Some(&first.image_id) {
-                let why =
-                    format!("{reference} is no longer the image of {}: {by_hand}", first.name);
+                let step = match group.keeper_of(reference) {
+                    Some(own) if own.restore_policy.keeps_image => {
+                        "give it a tag that no other container has"
+                    }
+                    _ => by_hand,
+                };
+                let why = format!("{reference} is no longer the image of {}: {step}", first.name);
                 return Some(Obstacle::new(why));
             }
         }

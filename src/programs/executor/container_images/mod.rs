@@ -6,6 +6,7 @@ pub(crate) mod health;
 pub(crate) mod journal;
 mod ports;
 mod prepare;
+pub mod projects;
 pub(crate) mod pull;
 mod registry;
 pub(super) mod retag;

@@ -20,7 +20,8 @@ use lockkeeper_workloads::{
 use super::{
     journal::read_image_journal,
     ports::open_published_ports,
-    survey::{CheckedProjects, EnginePlans, Survey},
+    projects::check_projects,
+    survey::{EnginePlans, Survey},
 };
 use crate::{
     changes::{store::ChangeStore, updater::UndoCause},
@@ -40,7 +41,8 @@ pub(super) async fn plan_update(
     };
     let survey = Survey::take(context, &rules).await?;
     for client in containers::connect_active_engines(&context.systemd).await? {
-        let found = survey.plan(&client, CheckedProjects::Only(&wanted.name)).await?;
+        check_projects(&survey, &client, Some(&wanted.name)).await?;
+        let found = survey.plan(&client).await?;
         let Some(plan) = found.plans.iter().find(|plan| plan.group.name() == wanted.name) else {
             continue;
         };
@@ -73,20 +75,21 @@ async fn describe_update(
             let mut journal = read_image_journal(context)?;
             let check = journal.projects.remove(name).and_then(|checks| checks.last_passed);
             let check = check.ok_or("its files have not been checked")?;
-            RecreateMethod::Compose(
-                ComposeProject::new(&group.containers, &check.profiles, check.home),
-                check.files,
-            )
+            RecreateMethod::Compose(ComposeProject::new(&group.containers, &check), check.files)
         }
     };
-    let is_started = |own: &&Container| match &method {
-        RecreateMethod::Compose(project, _) => project.starts(own),
-        RecreateMethod::Units(_) | RecreateMethod::Standalone(_) => true,
+    let project =
+        if let RecreateMethod::Compose(project, _) = &method { Some(project) } else { None };
+    // A job that has failed before the update runs again, but is not held against it.
+    let is_started = |own: &&Container| {
+        project
+            .is_none_or(|project| project.starts(own) && (own.is_started() || own.exit_code == 0))
     };
     let expected = |own: &Container| ExpectedContainer {
         name: own.name.clone(),
         reference: own.image.clone(),
         is_one_shot: !own.is_started(),
+        is_unproven: project.is_some_and(|project| !project.starts_in_a_rollback(own)),
         open_ports: open_published_ports(own).unwrap_or_default(),
     };
     let is_shared = |image: &&ChangeItem| {
@@ -113,12 +116,13 @@ async fn describe_update(
     })
 }
 
-/// Returns how `change` is rolled back, or why it cannot be.
+/// Returns how `change` is rolled back, or why it cannot be. Only with `has_retag_lock` is its
+/// project checked again.
 pub(super) async fn plan_rollback(
     context: &ExecutorContext,
     change: &Change,
     cause: UndoCause,
-    checked: CheckedProjects<'_>,
+    has_retag_lock: bool,
 ) -> Result<Result<StartedUpdate, String>, WorkloadError> {
     let (record, journal) =
         (record_file::load_workload_record(context)?, read_image_journal(context)?);
@@ -139,7 +143,7 @@ pub(super) async fn plan_rollback(
     let started = match (begun, journal.confirmed.get(&change.name).filter(is_own)) {
         (Some(begun), _) => begun.clone(),
         (None, Some(of_units)) => confirmed(of_units.clone()),
-        (None, None) => match describe_confirmed_update(context, change, checked).await? {
+        (None, None) => match describe_confirmed_update(context, change, has_retag_lock).await? {
             Ok(started) => confirmed(started),
             refusal => return Ok(refusal),
         },
@@ -157,7 +161,7 @@ pub(super) async fn plan_rollback(
 async fn describe_confirmed_update(
     context: &ExecutorContext,
     change: &Change,
-    checked: CheckedProjects<'_>,
+    has_retag_lock: bool,
 ) -> Result<Result<StartedUpdate, String>, WorkloadError> {
     let Some(rules) = UpdateSettings::read(&context.config_root) else {
         return Ok(Err("the configuration cannot be read".to_owned()));
@@ -165,7 +169,10 @@ async fn describe_confirmed_update(
     let mut survey = Survey::take(context, &rules).await?;
     survey.mending.extend(change.items.iter().flat_map(|item| item.restarts.clone()));
     for client in containers::connect_active_engines(&context.systemd).await? {
-        let found = survey.plan(&client, checked).await?;
+        if has_retag_lock {
+            check_projects(&survey, &client, Some(&change.name)).await?;
+        }
+        let found = survey.plan(&client).await?;
         let Some(GroupPlan { group, .. }) =
             found.plans.iter().find(|plan| plan.group.name() == change.name)
         else {
@@ -174,7 +181,8 @@ async fn describe_confirmed_update(
         let is_replaced =
             |item: &&ChangeItem| !group.users_of(&item.name).any(|own| own.image_id == item.new);
         let would_change = |own: &&Container| {
-            change.items.iter().all(|item| !is_same_image_reference(&item.name, &own.image))
+            !own.id.is_empty()
+                && change.items.iter().all(|item| !is_same_image_reference(&item.name, &own.image))
                 && found.references[&own.image].tagged.as_ref() != Some(&own.image_id)
         };
         return Ok(if let Some(item) = change.items.iter().find(is_replaced) {

@@ -15,24 +15,25 @@ use lockkeeper_core::{
 use lockkeeper_host::{clock, state_file};
 use lockkeeper_releases::pins::ImagePinPolicy;
 use lockkeeper_workloads::{
-    container::ContainerEngine,
+    container::{Container, ContainerEngine, PullRule},
     container_images::{
         journal::PulledImage,
         plan::GroupPlan,
         pull::{ImagePullOutcome, ImagePullReport, ImagePullResult},
     },
 };
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
     clean_up::remove_unused_images,
     journal::{edit_image_journal, read_image_journal},
+    projects::check_projects,
     registry::{find_current_image, note_manifest, note_newer_tags},
     retag::{
         HELD_IMAGE, PENDING_RETAG_SCHEMA_VERSION, PULLED_IMAGES_REPOSITORY, PendingRetag,
         keep_image, restore_image_tag, restore_tag_of_interrupted_pull,
     },
-    survey::{CheckedProjects, EnginePlans, NO_LOCAL_IMAGE, NOT_FROM_REGISTRY, Survey, spellings},
+    survey::{EnginePlans, NO_LOCAL_IMAGE, NOT_FROM_REGISTRY, Survey, spellings},
 };
 use crate::{context::ExecutorContext, error::WorkloadError, rules::UpdateSettings};
 
@@ -51,8 +52,10 @@ pub async fn pull_container_images(
     restore_tag_of_interrupted_pull(context, &clients).await?;
     let (survey, began) = (Survey::take(context, rules).await?, clock::wall_clock_now());
     for client in &clients {
+        check_projects(&survey, client, None).await?;
+        restore_pruned_images(&survey, client).await?;
         let pulls = pull_images_of_engine(&survey, client, began).await?;
-        let EnginePlans { plans, references } = survey.plan(client, CheckedProjects::All).await?;
+        let EnginePlans { plans, references } = survey.plan(client).await?;
         let journal = read_image_journal(context)?;
         for (reference, newest) in pulls {
             if let (Err(why), Some(None | Some(NO_LOCAL_IMAGE))) =
@@ -89,6 +92,36 @@ pub async fn pull_container_images(
     Ok(admissions)
 }
 
+/// Pulls the images that were pruned together with their one-shot services. Each gets the image that it
+/// had, if that is still published, so that a newer one is an update like any other.
+async fn restore_pruned_images(
+    survey: &Survey<'_>,
+    client: &EngineClient,
+) -> Result<(), WorkloadError> {
+    let (bus, journal) = (survey.context.systemd.bus(), read_image_journal(survey.context)?);
+    let all = survey.groups(client).await?.into_iter().flat_map(|group| group.containers);
+    for Container { image, compose, .. } in all.filter(|own| own.image_id.is_empty()) {
+        let service = compose.and_then(|own| {
+            journal.projects.get(&own.project)?.last_passed.as_ref()?.services.get(&own.service)
+        });
+        let Some(service) = service.filter(|own| own.image.is_some()) else { continue };
+        // A reference with a digest can only be one image.
+        let exact =
+            image.split_once('@').map(|(repository, tag)| TaggedImageReference { repository, tag });
+        let Some(tag) = exact.or(TaggedImageReference::parse(&image)) else { continue };
+        if let Some(digest) = journal.manifest_of(&service.image_id)
+            && client.pull_image(bus, &TaggedImageReference { tag: digest, ..tag }).await.is_ok()
+        {
+            client.tag_image(&format!("{}@{digest}", tag.repository), &tag).await?;
+        } else if (exact.is_some() || survey.allowed == ImagePinPolicy::ByTag)
+            && let Err(error) = client.pull_image(bus, &tag).await
+        {
+            warn!("{image}: {}", format_error_chain(&error));
+        }
+    }
+    Ok(())
+}
+
 /// Returns each reference with the id of its newest image, or with why it was not pulled.
 async fn pull_images_of_engine(
     survey: &Survey<'_>,
@@ -101,7 +134,13 @@ async fn pull_images_of_engine(
     for reference in spellings(&groups).into_iter().filter(|name| matches_any_glob(&patterns, name))
     {
         let is_pulled = pulls.iter().any(|(other, _)| is_same_image_reference(other, reference));
-        let Some(tag) = TaggedImageReference::parse(reference).filter(|_| !is_pulled) else {
+        let rule = groups
+            .iter()
+            .flat_map(|group| group.users_of(reference))
+            .map(|own| own.pull_rule)
+            .min();
+        let is_due = !is_pulled && rule != Some(PullRule::Never);
+        let Some(tag) = TaggedImageReference::parse(reference).filter(|_| is_due) else {
             continue;
         };
         let digest = match &survey.allowed {
@@ -118,7 +157,9 @@ async fn pull_images_of_engine(
                 journal.rate_limited.insert(registry, clock::wall_clock_now())
             })?;
         }
-        pulls.push((reference.to_owned(), newest));
+        if newest.is_ok() || rule == Some(PullRule::Always) {
+            pulls.push((reference.to_owned(), newest));
+        }
     }
     Ok(pulls)
 }

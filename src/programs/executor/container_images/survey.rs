@@ -2,11 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_containers::{
-    self as containers, EngineClient, compose::Compose, standalone::ReplaceError,
-};
+use lockkeeper_containers::{self as containers, EngineClient, standalone::ReplaceError};
 use lockkeeper_core::{
-    error::format_error_chain,
     glob::matches_any_glob,
     image_name::{TaggedImageReference, is_same_image_reference, short_image_id},
 };
@@ -14,7 +11,6 @@ use lockkeeper_releases::pins::ImagePinPolicy;
 use lockkeeper_workloads::{
     container::Container,
     container_images::{
-        compose::ProjectChecks,
         groups::{ContainerGroup, GroupKind, MachineFacts, Obstacle, group_containers},
         newer_tags::TagLookup,
         plan::{GroupPlan, PlanFacts, ReferenceFacts, plan_updates},
@@ -24,7 +20,8 @@ use lockkeeper_workloads::{
 };
 
 use super::{
-    journal::{edit_image_journal, read_image_journal},
+    journal::read_image_journal,
+    projects::{complete_project, list_containers},
     retag::allowed_container_images,
 };
 use crate::{
@@ -55,16 +52,6 @@ pub(super) struct Survey<'a> {
 pub(super) struct EnginePlans {
     pub plans: Vec<GroupPlan>,
     pub references: BTreeMap<String, ReferenceFacts>,
-}
-
-/// Which projects Compose compares with their files, which needs the retag lock. For the others, the
-/// last result counts.
-#[derive(Clone, Copy)]
-pub(super) enum CheckedProjects<'a> {
-    All,
-    /// The one whose updates have this name.
-    Only(&'a str),
-    None,
 }
 
 impl<'a> Survey<'a> {
@@ -119,11 +106,23 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Returns the groups, with the pruned services of the projects.
     pub async fn groups(
         &self,
         client: &EngineClient,
     ) -> Result<Vec<ContainerGroup>, WorkloadError> {
-        let mut all = client.list_containers().await?;
+        let mut groups = self.existing_groups(client).await?;
+        for group in &mut groups {
+            complete_project(self.context, client, group).await?;
+        }
+        Ok(groups)
+    }
+
+    pub async fn existing_groups(
+        &self,
+        client: &EngineClient,
+    ) -> Result<Vec<ContainerGroup>, WorkloadError> {
+        let mut all = list_containers(self.context, client).await?;
         for own in self.lost.iter().filter(|own| own.engine == client.engine()) {
             if all.iter().all(|now| now.name != own.name) {
                 all.push(own.clone());
@@ -142,23 +141,23 @@ impl<'a> Survey<'a> {
         Ok(group_containers(&all, &self.machine()))
     }
 
-    pub async fn plan(
-        &self,
-        client: &EngineClient,
-        checked: CheckedProjects<'_>,
-    ) -> Result<EnginePlans, WorkloadError> {
+    /// For a project, the result of its last check counts.
+    pub async fn plan(&self, client: &EngineClient) -> Result<EnginePlans, WorkloadError> {
         let mut groups = self.groups(client).await?;
         let references = self.describe_references(client, &groups).await?;
         for group in groups.iter_mut().filter(|group| group.obstacle.is_none()) {
             if group.containers.iter().any(|own| references[&own.image].excluded.is_none()) {
-                let why = self.find_obstacle(client, group, checked).await?;
+                let why = self.find_obstacle(client, group).await?;
                 group.obstacle =
                     why.map(|why| Obstacle::new(why + &moved_tag_hint(group, &references)));
             }
         }
         let mut variables = BTreeMap::new();
         for Container { image, image_id, .. } in groups.iter().flat_map(|group| &group.containers) {
-            let newer = references[image].pulled.iter().filter(|pulled| pulled.id != *image_id);
+            let newer = references[image]
+                .pulled
+                .iter()
+                .filter(|pulled| pulled.id != *image_id && !image_id.is_empty());
             for id in newer.flat_map(|pulled| [&pulled.id, image_id]).collect::<Vec<_>>() {
                 variables.extend(
                     client.inspect_image(id).await?.map(|found| (found.id, found.variables)),
@@ -225,7 +224,6 @@ impl<'a> Survey<'a> {
         &self,
         client: &EngineClient,
         group: &ContainerGroup,
-        checked: CheckedProjects<'_>,
     ) -> Result<Option<String>, WorkloadError> {
         let name = match &group.kind {
             GroupKind::Project(name) => name,
@@ -239,25 +237,8 @@ impl<'a> Survey<'a> {
             }
         };
         let last = read_image_journal(self.context)?.projects.remove(name);
-        let is_checked = match checked {
-            CheckedProjects::All => true,
-            CheckedProjects::Only(wanted) => wanted == group.name(),
-            CheckedProjects::None => false,
-        };
-        if !is_checked {
-            let unchecked =
-                || Some("it has not been checked yet: run `rebootctl check`".to_owned());
-            return Ok(last.map_or_else(unchecked, |last| last.problem));
-        }
-        let last_passed = last.and_then(|last| last.last_passed);
-        let compose = Compose { bus: self.context.systemd.bus(), client };
-        let checks = match compose.check_project(&group.containers, last_passed.as_ref()).await {
-            Ok(check) => ProjectChecks { last_passed: Some(check), problem: None },
-            Err(error) => ProjectChecks { last_passed, problem: Some(format_error_chain(&error)) },
-        };
-        let problem = checks.problem.clone();
-        edit_image_journal(self.context, |journal| journal.projects.insert(name.clone(), checks))?;
-        Ok(problem)
+        let unchecked = || Some("it has not been checked yet: run `rebootctl check`".to_owned());
+        Ok(last.map_or_else(unchecked, |last| last.problem))
     }
 }
 
@@ -296,7 +277,7 @@ pub(crate) async fn describe_image_upkeep(
     let (survey, journal) = (Survey::take(context, &rules).await?, read_image_journal(context)?);
     let mut rows = Vec::new();
     for client in &clients {
-        let EnginePlans { plans, references } = survey.plan(client, CheckedProjects::None).await?;
+        let EnginePlans { plans, references } = survey.plan(client).await?;
         for plan in &plans {
             for container in plan.group.containers.iter().filter(|own| own.is_started()) {
                 let (updated, text) =

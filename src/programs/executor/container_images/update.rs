@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use lockkeeper_api::executor::{HooksReport, InstallReport, RollbackReport};
 use lockkeeper_containers::{
-    self as containers, EngineClient,
-    compose::{Compose, digest_project_files},
-    standalone::ReplaceError,
+    self as containers, EngineClient, compose::has_checked_files, standalone::ReplaceError,
 };
 use lockkeeper_core::{
     change::{Change, ChangeItem},
@@ -19,7 +17,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_workloads::{
     container_images::{
-        compose::{ComposeProject, config_hashes},
+        compose::ComposeProject,
         journal::{RecreateMethod, StartedUpdate, UpdateStep},
         judge::ContainerFailure,
     },
@@ -31,8 +29,8 @@ use super::{
     health::{describe_failure, judge, note_suspects},
     journal::{edit_image_journal, read_image_journal},
     prepare::{plan_rollback, plan_update},
+    projects::compose,
     retag::{self, PREVIOUS_IMAGES_REPOSITORY},
-    survey::CheckedProjects,
 };
 use crate::{
     changes::updater::UndoCause,
@@ -90,14 +88,13 @@ pub(crate) async fn roll_back_containers(
         return impossible("the workloads have not been recorded".to_owned());
     };
     retag::recover_interrupted_pull(context).await?;
-    let started =
-        match plan_rollback(context, change, cause, CheckedProjects::Only(&change.name)).await? {
-            Ok(StartedUpdate { step: UpdateStep::RolledBack, .. }) => {
-                return Ok(RollbackReport::Undone);
-            }
-            Ok(started) => started,
-            Err(reason) => return impossible(reason),
-        };
+    let started = match plan_rollback(context, change, cause, true).await? {
+        Ok(StartedUpdate { step: UpdateStep::RolledBack, .. }) => {
+            return Ok(RollbackReport::Undone);
+        }
+        Ok(started) => started,
+        Err(reason) => return impossible(reason),
+    };
     restore_other_workloads(context, &record, Some(&started)).await?;
     record_file::mark_record_as_refreshed(context)?;
     Switch::begin(context, &record, started, UpdateStep::RollingBack).await?.roll_back().await
@@ -149,7 +146,7 @@ async fn run_hooks(
     let refusal = match (hooks::run_container_hooks(context, started).await?, &started.method) {
         (HooksReport::Refused { reason }, _) => reason,
         (HooksReport::Done, RecreateMethod::Compose(project, files))
-            if digest_project_files(&project.source).ok().as_ref() != Some(files) =>
+            if !has_checked_files(project, files) =>
         {
             "its files have just been changed".to_owned()
         }
@@ -201,7 +198,7 @@ impl<'a> Switch<'a> {
                 members.retain(|own| {
                     own.compose.as_ref().is_some_and(|labels| labels.project == *name)
                 });
-                check.config_hashes = config_hashes(&members);
+                check.note_containers(&members);
             }
         })
     }
@@ -301,7 +298,9 @@ impl<'a> Switch<'a> {
         let systemd = &self.context.systemd;
         match &self.started.method {
             RecreateMethod::Compose(project, files) => {
-                Compose { bus: systemd.bus(), client: &self.client }.up(project, files).await?;
+                let project =
+                    if self.started.is_going_back() { &project.for_rollback() } else { project };
+                compose(self.context, &self.client).up(project, files).await?;
             }
             RecreateMethod::Standalone(own) => {
                 let to_new =

@@ -15,10 +15,7 @@ use lockkeeper_workloads::{
     container_images::{journal::StartedUpdate, pull::ImagePullReport},
 };
 
-use super::{
-    clean_up, health, journal::read_image_journal, prepare::plan_rollback, pull,
-    survey::CheckedProjects, update,
-};
+use super::{clean_up, health, journal::read_image_journal, prepare::plan_rollback, pull, update};
 use crate::{
     changes::{
         store::ConfirmedChange,
@@ -109,9 +106,9 @@ impl Updater for ContainerImages {
     ) -> Result<RollbackPreview, Error> {
         // During a pull, Compose would take the moved tag for a change, so its last answer counts.
         let guard = executor.context.retag_lock.try_lock();
-        let checked =
-            guard.as_ref().map_or(CheckedProjects::None, |_| CheckedProjects::Only(&change.name));
-        let planned = plan_rollback(&executor.context, change, UndoCause::Request, checked).await?;
+
+        let planned =
+            plan_rollback(&executor.context, change, UndoCause::Request, guard.is_some()).await?;
         Ok(RollbackPreview {
             warnings: planned.iter().flat_map(shared_tag_notes).collect(),
             refused: planned.err(),

@@ -159,6 +159,10 @@ fn a_label_of_watchtowers_keeps_only_its_own_image() {
     machine.expect(&["Compose project shop: app:1, migrate:1"]);
     assert_eq!(machine.plans()[0].admission.kept_back, []);
 
+    machine.reference("db:1").tagged = Some("new-db:1".to_owned());
+    machine.expect(&["db:1 is no longer the image of shop-db-1: give it a tag"]);
+    machine.reference("db:1").tagged = Some("old".to_owned());
+
     machine.containers.push(service("shop", "backup", "db:1"));
     machine.expect(&["Compose project shop: app:1, migrate:1"]);
     assert!(

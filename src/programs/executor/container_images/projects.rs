@@ -1,0 +1,134 @@
+//! Keeps Compose's model of each project, which also knows the services that have no container.
+
+use std::collections::HashMap;
+
+use lockkeeper_containers::{
+    self as containers, EngineClient, compose::Compose, compose_approval::Approvals,
+};
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
+use lockkeeper_systemd::restore_policies::restore_policy_from_labels;
+use lockkeeper_workloads::{
+    container::{Container, ContainerEngine, PullRule},
+    container_images::{
+        compose::ProjectChecks,
+        groups::{ContainerGroup, GroupKind},
+    },
+};
+
+use super::{
+    journal::{edit_image_journal, read_image_journal},
+    survey::Survey,
+};
+use crate::{
+    context::ExecutorContext,
+    error::{AnyError, WorkloadError},
+};
+
+/// The subcommand by which `rebootctl allow DIRECTORY` runs [`approve_projects`].
+pub const APPROVE_SUBCOMMAND: &str = "approve-project";
+
+pub(super) fn compose<'a>(context: &'a ExecutorContext, client: &'a EngineClient) -> Compose<'a> {
+    let approvals = Approvals::in_state_dir(context.layout.state_dir());
+    Compose { bus: context.systemd.bus(), client, approvals, unit_prefix: "lockkeeper-compose" }
+}
+
+/// Lists an engine's containers, each with the files of its project.
+pub(super) async fn list_containers(
+    context: &ExecutorContext,
+    client: &EngineClient,
+) -> Result<Vec<Container>, WorkloadError> {
+    let mut all = client.list_containers().await?;
+    compose(context, client).approvals.restore_sources(&mut all)?;
+    Ok(all)
+}
+
+/// Has Compose compare the projects with their files: all, or `only` the one whose updates have this name.
+/// A tag that is being pulled would count as a difference, so this needs the retag lock.
+pub(super) async fn check_projects(
+    survey: &Survey<'_>,
+    client: &EngineClient,
+    only: Option<&str>,
+) -> Result<(), WorkloadError> {
+    let context = survey.context;
+    let is_named = |own: &Container| matches_any_glob(&survey.rules.containers.update, &own.image);
+    for group in survey.existing_groups(client).await? {
+        let GroupKind::Project(name) = &group.kind else { continue };
+        if group.obstacle.is_some()
+            || only.is_some_and(|only| only != group.name())
+            || !group.containers.iter().any(is_named)
+        {
+            continue;
+        }
+        let last_passed =
+            read_image_journal(context)?.projects.remove(name).and_then(|last| last.last_passed);
+        let last = last_passed.clone().unwrap_or_default();
+        let checks = match compose(context, client).check_project(&group.containers, &last).await {
+            Ok(check) => ProjectChecks { last_passed: Some(check), problem: None },
+            Err(error) => ProjectChecks { last_passed, problem: Some(format_error_chain(&error)) },
+        };
+        edit_image_journal(context, |journal| journal.projects.insert(name.clone(), checks))?;
+    }
+    Ok(())
+}
+
+/// Adds to a project what its last check knows: its pruned services, and which images are pulled.
+pub(super) async fn complete_project(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    group: &mut ContainerGroup,
+) -> Result<(), WorkloadError> {
+    let (GroupKind::Project(name), ContainerEngine::Docker) = (&group.kind, group.engine) else {
+        return Ok(());
+    };
+    let journal = read_image_journal(context)?;
+    let Some(check) = journal.projects.get(name).and_then(|own| own.last_passed.as_ref()) else {
+        return Ok(());
+    };
+    check.complete(&mut group.containers);
+    for own in &mut group.containers {
+        if own.pull_rule == PullRule::IfPublished
+            && journal.last_pull(own.engine, &own.image).is_some()
+        {
+            own.pull_rule = PullRule::Always;
+        }
+        let Some(service) = own.compose.as_ref().filter(|_| own.id.is_empty()) else { continue };
+        let labels: HashMap<_, _> =
+            check.services[&service.service].labels.clone().into_iter().collect();
+        own.restore_policy = restore_policy_from_labels(&own.workload_name(), &labels);
+        if own.image_id.is_empty() {
+            own.image_id =
+                client.inspect_image(&own.image).await?.map(|image| image.id).unwrap_or_default();
+        }
+    }
+    Ok(())
+}
+
+/// Approves the present files of the projects in `directory`, and returns their names.
+///
+/// Root calls this in a process of its own. As a D-Bus method, it would let the agent make a user root.
+pub async fn approve_projects(
+    context: &ExecutorContext,
+    directory: &str,
+) -> Result<Vec<String>, AnyError> {
+    let client = containers::connect_engine(ContainerEngine::Docker, &context.systemd).await?;
+    let client = client.ok_or(WorkloadError::EngineStopped(ContainerEngine::Docker))?;
+    let wanted =
+        std::fs::canonicalize(directory).map_err(|error| format!("{directory}: {error}"))?;
+    let mut projects = HashMap::<String, Vec<Container>>::new();
+    for own in list_containers(context, &client).await? {
+        if let Some((labels, origin)) = own.compose.as_ref().zip(own.compose_origin.as_ref())
+            && origin.source.directory.canonicalize().is_ok_and(|own| own == wanted)
+        {
+            projects.entry(labels.project.clone()).or_default().push(own);
+        }
+    }
+    let (compose, mut names) =
+        (Compose { unit_prefix: "lockkeeper-approve", ..compose(context, &client) }, Vec::new());
+    for containers in projects.values().filter(|all| all.iter().any(Container::is_started)) {
+        names.push(compose.approve_project(containers).await?);
+    }
+    if names.is_empty() {
+        return Err(format!("no running Compose project was started in {directory}").into());
+    }
+    Ok(names)
+}

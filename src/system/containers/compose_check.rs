@@ -1,0 +1,297 @@
+//! Asks Compose for its model of a project, and whether the project's containers were created from that.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use lockkeeper_host::accounts::LocalAccounts;
+use lockkeeper_workloads::{
+    container::Container,
+    container_images::{
+        compose::{
+            ComposeCaller, ComposeProject, ProjectCheck, ServicesByProfile,
+            find_difference_in_dry_run, find_difference_in_hashes,
+        },
+        compose_model::{RoleFacts, digest_model, read_services},
+    },
+};
+use serde_json::Value;
+
+use super::{
+    compose::{
+        COMPOSE_QUERY_TIMEOUT, Compose, ComposeError, is_compose_1, is_plain_name, up_arguments,
+    },
+    compose_files::{ProjectFiles, may_use_docker, read_variables},
+    yaml,
+};
+
+/// One check of one project.
+struct Checker<'a> {
+    compose: &'a Compose<'a>,
+    containers: &'a [Container],
+    stopped_by_hand: BTreeSet<String>,
+    last: &'a ProjectCheck,
+    /// Has no services, and root as its caller.
+    bare: ComposeProject,
+    files: ProjectFiles,
+    version: String,
+}
+
+impl Compose<'_> {
+    /// Checks that the `containers` of one project were created from its files as they are now.
+    /// `last` is the result of an earlier check, or empty.
+    pub async fn check_project(
+        &self,
+        containers: &[Container],
+        last: &ProjectCheck,
+    ) -> Result<ProjectCheck, ComposeError> {
+        let checker = Checker::new(self, containers, last).await?;
+        let ComposeProject { name, source, .. } = &checker.bare;
+        let Some(doubt) = checker.files.doubt.clone() else {
+            return Ok(checker.check(&checker.possible_callers(), None).await?.0);
+        };
+        let unapproved =
+            |why| ComposeError::Unapproved { why, directory: source.directory.clone() };
+        let approval = self.approvals.load(name)?.filter(|approval| approval.source == *source);
+        let approved = approval.ok_or_else(|| unapproved(doubt))?.check;
+        if approved.files != checker.files.digest {
+            return Err(unapproved("its files have changed since they were approved".to_owned()));
+        }
+        match checker.check(std::slice::from_ref(&approved.caller), Some(&approved)).await {
+            Err(ComposeError::Changed(why)) => {
+                Err(unapproved(format!("it differs from what was approved ({why})")))
+            }
+            result => Ok(result?.0),
+        }
+    }
+
+    /// Approves the present files of the project that has these `containers`. Returns its name.
+    pub async fn approve_project(&self, containers: &[Container]) -> Result<String, ComposeError> {
+        let none = ProjectCheck::default();
+        let checker = Checker::new(self, containers, &none).await?;
+        let mut callers = checker.possible_callers();
+        callers.retain(|caller| caller.uid == Some(0));
+        let (check, model) = checker.check(&callers, None).await?;
+        let ComposeProject { name, source, .. } = checker.bare;
+        let variables = read_variables(&source);
+        if ProjectFiles::read(&source).digest != check.files {
+            return Err(ComposeError::Changed("during the approval".to_owned()));
+        }
+        self.approvals
+            .store(&name, source, check, [model.as_bytes(), &variables])
+            .map_err(ComposeError::Copy)?;
+        Ok(name)
+    }
+}
+
+impl<'a> Checker<'a> {
+    async fn new(
+        compose: &'a Compose<'a>,
+        containers: &'a [Container],
+        last: &'a ProjectCheck,
+    ) -> Result<Self, ComposeError> {
+        let mut bare = ComposeProject::new(containers, &ProjectCheck::default());
+        bare.caller.home = "/root".into();
+        if let Some(missing) = bare.source.files.iter().find(|file| !file.exists()) {
+            return Err(ComposeError::Missing(missing.clone()));
+        }
+        let version = compose.version(&bare, COMPOSE_QUERY_TIMEOUT).await?;
+        let root = compose.client.data_directory().await?;
+        let is_stopped = |own: &&Container| !own.is_started() && was_stopped_by_hand(&root, own);
+        let stopped_by_hand =
+            containers.iter().filter(is_stopped).map(|own| own.name.clone()).collect();
+        let files = ProjectFiles::read(&bare.source);
+        Ok(Self { compose, containers, stopped_by_hand, last, bare, files, version })
+    }
+
+    /// Returns who may have started the project: its owner, root, or root with the owner's home.
+    /// Programs load code from their home, so an owner without Docker does not count.
+    fn possible_callers(&self) -> Vec<ComposeCaller> {
+        let source = &self.bare.source;
+        let mut owners = source
+            .files
+            .iter()
+            .chain([&source.directory])
+            .flat_map(fs::metadata)
+            .map(|own| own.uid());
+        let accounts = LocalAccounts::read();
+        let root = ComposeCaller { uid: Some(0), ..self.bare.caller.clone() };
+        let Some(owner) = owners
+            .find(|uid| *uid != 0)
+            .and_then(|uid| accounts.with_uid(uid))
+            .filter(|owner| may_use_docker(&owner.credentials))
+        else {
+            return vec![root];
+        };
+        let with_home = ComposeCaller { home: owner.home.clone(), ..root.clone() };
+        let own = ComposeCaller { uid: Some(owner.credentials.uid), ..with_home.clone() };
+        vec![own, root, with_home]
+    }
+
+    /// Returns the check and the model of the first of the `callers` for which nothing differs.
+    async fn check(
+        &self,
+        callers: &[ComposeCaller],
+        approved: Option<&ProjectCheck>,
+    ) -> Result<(ProjectCheck, String), ComposeError> {
+        let last = self.last;
+        let is_untouched =
+            last.covers(self.containers) && last.is_compose_1 == is_compose_1(&self.version);
+        let is_callable = callers
+            .contains(&ComposeCaller { uid: last.caller.uid.or(Some(0)), ..last.caller.clone() });
+        if is_untouched
+            && is_callable
+            && last.files == self.files.digest
+            && let Ok((check, model)) = self
+                .read_model(&last.caller, Some(last).filter(|last| last.caller.uid.is_some()))
+                .await
+            && (check.model == last.model || check.version != last.version)
+        {
+            return Ok((check, model));
+        }
+        let mut failure = None;
+        for caller in callers {
+            let error = match self.read_model(caller, approved).await {
+                Ok((check, model)) => {
+                    match self.find_difference(&check, is_untouched && approved.is_none()).await {
+                        Ok(None) => return Ok((check, model)),
+                        Ok(Some(difference)) => ComposeError::Changed(difference),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            // A difference says more than the error of an owner who cannot read a file.
+            if !matches!(failure, Some(ComposeError::Changed(_))) {
+                failure = Some(error);
+            }
+        }
+        Err(failure.unwrap_or(ComposeError::NotInstalled))
+    }
+
+    /// Reads the model as `caller`, with the profiles of the `known` check, or else with those that are in use.
+    async fn read_model(
+        &self,
+        caller: &ComposeCaller,
+        known: Option<&ProjectCheck>,
+    ) -> Result<(ProjectCheck, String), ComposeError> {
+        let caller = ComposeCaller { uid: caller.uid.or(Some(0)), ..caller.clone() };
+        let project = ComposeProject { caller: caller.clone(), ..self.bare.clone() };
+        let (profiles, used_profiles) = match known {
+            Some(known) => (known.profiles.clone(), known.used_profiles.clone()),
+            None => self.list_profiles(&project).await?,
+        };
+        let is_compose_1 = is_compose_1(&self.version);
+        let text = if let Some(copy) = &caller.copy {
+            fs::read_to_string(copy).map_err(ComposeError::Copy)?
+        } else {
+            let options = used_profiles.iter().map(|profile| format!("--profile={profile}"));
+            let format = (!is_compose_1).then(|| "--format=json".to_owned());
+            let arguments: Vec<_> = options.chain(["config".to_owned()]).chain(format).collect();
+            self.compose.query(&project, &arguments).await?
+        };
+        let model: Value = serde_json::from_str(&text)
+            .or_else(|_| Ok(yaml::read_documents(&text)?.pop().unwrap_or_default()))
+            .map_err(ComposeError::BadModel)?;
+        let services = read_services(&model);
+        let Self { containers, stopped_by_hand, last, .. } = self;
+        let facts =
+            RoleFacts { containers, stopped_by_hand, profiles: &profiles, last: &last.services };
+        let mut check = ProjectCheck {
+            services: facts.assign_roles(&services),
+            files: self.files.digest.clone(),
+            model: digest_model(&model),
+            version: self.version.clone(),
+            is_compose_1,
+            caller,
+            profiles,
+            used_profiles,
+            ..ProjectCheck::default()
+        };
+        check.note_containers(containers);
+        Ok((check, text))
+    }
+
+    /// Returns the services of each profile, and the profiles that are in use. Others may not be valid together.
+    async fn list_profiles(
+        &self,
+        project: &ComposeProject,
+    ) -> Result<(ServicesByProfile, Vec<String>), ComposeError> {
+        let list = async |arguments: &[&str]| {
+            let output = self.compose.query(project, arguments).await?;
+            Ok::<BTreeSet<_>, ComposeError>(
+                output.lines().filter(|line| is_plain_name(line)).map(str::to_owned).collect(),
+            )
+        };
+        let default = list(&["config", "--services"]).await?;
+        let (mut all, mut used) = (ServicesByProfile::new(), Vec::new());
+        let exists = |name: &String| {
+            self.containers.iter().flat_map(|own| &own.compose).any(|own| own.service == *name)
+        };
+        // Compose before 1.28 has no profiles.
+        for profile in list(&["config", "--profiles"]).await.unwrap_or_default() {
+            let (name, services) =
+                match list(&["--profile", &profile, "config", "--services"]).await {
+                    Ok(services) => (profile.as_str(), services),
+                    // A profile cannot be used alone if its services need those of another.
+                    Err(_) => (
+                        "*",
+                        list(&["--profile", "*", "config", "--services"]).await.unwrap_or_default(),
+                    ),
+                };
+            let own = &services - &default;
+            // Without services of its own, it is in COMPOSE_PROFILES, which the option would replace.
+            if !services.is_empty() && (own.is_empty() || own.iter().any(exists)) {
+                used.push(name.to_owned());
+            }
+            all.insert(profile, own);
+        }
+        all.insert(String::new(), default);
+        Ok((all, used))
+    }
+
+    /// `is_untouched`: nobody seems to have run `up` since the last check.
+    async fn find_difference(
+        &self,
+        check: &ProjectCheck,
+        is_untouched: bool,
+    ) -> Result<Option<String>, ComposeError> {
+        let (containers, last) = (self.containers, &self.last.services);
+        let is_new = |name: &&String| {
+            last.get(*name).is_none_or(|last| last.digest != check.services[*name].digest)
+        };
+        if let Some(name) = check
+            .pruned_services(containers)
+            .find(is_new)
+            .filter(|_| is_untouched && !last.is_empty())
+        {
+            return Ok(Some(format!("the service {name} has not run with them")));
+        }
+        let project = ComposeProject::new(containers, check);
+        let all: BTreeMap<_, _> =
+            project.started.clone().into_iter().chain(project.stopped.clone()).collect();
+        if check.is_compose_1 {
+            let services = all.into_keys().collect::<Vec<_>>().join(",");
+            let output = self.compose.query(&project, &["config", "--hash", &services]).await?;
+            let orphan = containers.iter().find(|own| own.is_started() && !project.starts(own));
+            let orphan = orphan.map(|own| format!("{} is not in them", own.name));
+            return Ok(orphan.or_else(|| find_difference_in_hashes(&output, &project, containers)));
+        }
+        let arguments =
+            up_arguments(&["--dry-run", "--ansi", "never", "up", "--no-start"], &all, false);
+        let (output, errors) =
+            self.compose.run(&project, &arguments, COMPOSE_QUERY_TIMEOUT).await?;
+        Ok(find_difference_in_dry_run(&format!("{output}\n{errors}"), containers))
+    }
+}
+
+/// An exit code does not tell a stopped server from a finished job, and Docker's API has nothing else. Its
+/// file below `root` has.
+fn was_stopped_by_hand(root: &Path, container: &Container) -> bool {
+    let state = fs::read(root.join("containers").join(&container.id).join("config.v2.json"));
+    serde_json::from_slice::<Value>(&state.unwrap_or_default())
+        .is_ok_and(|state| state["HasBeenManuallyStopped"] == true)
+}
