@@ -66,6 +66,14 @@ pub(crate) fn parse_unnamed_run_command(
     (verb == "run" && find_container_name_option(rest).is_none()).then_some((engine, command))
 }
 
+/// Returns the file of `podman kube play --replace FILE`, which is what a `.kube` Quadlet runs.
+#[must_use]
+pub fn replayed_kube_file(command: &[String]) -> Option<&String> {
+    let (_, verb, rest) = split_engine_command(command)?;
+    let is_play = matches!((verb, rest.first()?.as_str()), ("kube", "play") | ("play", "kube"));
+    rest.last().filter(|_| is_play && rest.iter().any(|word| word == "--replace"))
+}
+
 /// Returns whether `command` is a `docker rm` or `podman rm` of `container`.
 #[must_use]
 pub fn removes_container(command: &[String], container: &ContainerKey) -> bool {

@@ -88,7 +88,21 @@ impl EngineClient {
     pub async fn list_running_containers(&self) -> Result<Vec<Container>, ContainerError> {
         let rows = self.list_containers_by_status(&["running"]).await?;
         let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
-        self.inspect_named_containers(&ids).await
+        self.inspect_workloads(&ids).await
+    }
+
+    /// Leaves out the containers that only hold a unit's pod together: they get another name at each start.
+    async fn inspect_workloads(&self, ids: &[&str]) -> Result<Vec<Container>, ContainerError> {
+        let mut all = self.inspect_named_containers(ids).await?;
+        all.retain(|own| {
+            let is_of_pod = |(id, kind): (&str, &str)| {
+                id.len() == 12
+                    && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+                    && matches!(kind, "infra" | "service")
+            };
+            own.unit.is_none() || !own.name.split_once('-').is_some_and(is_of_pod)
+        });
+        Ok(all)
     }
 
     /// Lists the containers in any state, sorted by name.
@@ -98,7 +112,7 @@ impl EngineClient {
         let count = states.len() - usize::from(self.engine == ContainerEngine::Podman);
         let rows = self.list_containers_by_status(&states[..count]).await?;
         let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
-        let mut all = self.inspect_named_containers(&ids).await?;
+        let mut all = self.inspect_workloads(&ids).await?;
         all.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(all)
     }

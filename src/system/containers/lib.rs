@@ -37,6 +37,7 @@ mod events;
 #[cfg(test)]
 mod fake;
 mod images;
+pub mod kube;
 pub mod login;
 mod podman;
 mod podman_compat;

@@ -8,7 +8,7 @@ use lockkeeper_core::{glob::matches_any_glob, image_name::is_same_image_referenc
 use super::{pull::ContainerOwner, related_services::find_foreground_compose_unit};
 use crate::{
     container::{Container, ContainerEngine, ContainerHealth},
-    engine_commands,
+    engine_commands::{self, ContainerRunCommand},
     order::ContainerStartOrder,
     owner::WorkloadOwner,
     record::{RecordedContainer, SystemdUnit, Units, WorkloadRecord},
@@ -308,7 +308,15 @@ fn find_obstacle_in_unit(container: &Container, facts: &MachineFacts<'_>) -> Opt
     let mut runs = exec_start
         .iter()
         .filter_map(|command| engine_commands::parse_container_run_command(command));
-    let Some(run) = runs.find(|run| run.container == named) else {
+    let pod = exec_start
+        .iter()
+        .find_map(|command| engine_commands::replayed_kube_file(command))
+        .map(|_| ContainerRunCommand {
+            container: named.clone(),
+            removes_old_container: true,
+            pulls_at_start: false,
+        });
+    let Some(run) = runs.find(|run| run.container == named).or(pod) else {
         let starts = |command: &Vec<String>| {
             engine_commands::container_named_by_command(command).as_ref() == Some(&named)
         };

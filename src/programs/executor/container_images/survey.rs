@@ -1,6 +1,9 @@
 //! Gathers the facts about an engine's containers and images, and plans their updates from them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use lockkeeper_containers::{self as containers, EngineClient, standalone::ReplaceError};
 use lockkeeper_core::{
@@ -15,6 +18,7 @@ use lockkeeper_workloads::{
         newer_tags::TagLookup,
         plan::{GroupPlan, PlanFacts, ReferenceFacts, plan_updates},
     },
+    engine_commands::replayed_kube_file,
     outlook::ImageUpkeep,
     record::{Units, WorkloadRecord},
 };
@@ -148,8 +152,11 @@ impl<'a> Survey<'a> {
         for group in groups.iter_mut().filter(|group| group.obstacle.is_none()) {
             if group.containers.iter().any(|own| references[&own.image].excluded.is_none()) {
                 let why = self.find_obstacle(client, group).await?;
-                group.obstacle =
-                    why.map(|why| Obstacle::new(why + &moved_tag_hint(group, &references)));
+                let follows_tags = matches!(group.kind, GroupKind::Units(_));
+                group.obstacle = why.map(|why| Obstacle {
+                    follows_tags,
+                    ..Obstacle::new(why + &moved_tag_hint(group, &references))
+                });
             }
         }
         let mut variables = BTreeMap::new();
@@ -227,7 +234,22 @@ impl<'a> Survey<'a> {
     ) -> Result<Option<String>, WorkloadError> {
         let name = match &group.kind {
             GroupKind::Project(name) => name,
-            GroupKind::Units(_) => return Ok(None),
+            GroupKind::Units(units) => {
+                for unit in units.iter().filter_map(|name| self.services.get(name)) {
+                    let directory =
+                        Path::new(unit.working_directory.trim_start_matches(['-', '!']));
+                    for file in
+                        unit.exec_start.iter().filter_map(|command| replayed_kube_file(command))
+                    {
+                        if let Some(why) =
+                            client.find_obstacle_in_kube_file(&directory.join(file)).await?
+                        {
+                            return Ok(Some(why));
+                        }
+                    }
+                }
+                return Ok(None);
+            }
             GroupKind::Standalone => {
                 return match client.check_replaceable(&group.containers[0]).await {
                     Ok(_) => Ok(None),
