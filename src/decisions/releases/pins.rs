@@ -62,7 +62,7 @@ impl From<ContainerImagePin> for String {
 }
 
 /// Which images a node may update its containers to.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ImagePinPolicy {
     /// No channel restricts the images: each tag follows its registry.
     #[default]

@@ -100,7 +100,9 @@ pub fn sanitize_user_messages(user: &str, messages: Vec<String>) -> Vec<String> 
     kept
 }
 
-fn prefix_with_user(user: &str, text: &str) -> String {
+/// Sanitises `text`, and says whose it is.
+#[must_use]
+pub fn prefix_with_user(user: &str, text: &str) -> String {
     format!("{user}: {}", sanitize_user_text(text))
 }
 

@@ -21,7 +21,10 @@ use lockkeeper_workloads::{
     workload_state::RestartCounts,
 };
 
-use super::{channel, work_lock::WorkLock};
+use super::{
+    channel, container_images::rootless_protocol::UserImageRules, rules::UpdateSettings,
+    work_lock::WorkLock,
+};
 
 /// The progress of restoring workloads after an update.
 #[derive(Debug, Default)]
@@ -80,6 +83,8 @@ pub struct ExecutorContext {
     /// The machine's cluster managers, as passed to a per-user helper process. `None` in the root
     /// process, which queries systemd instead.
     pub managers: Option<ClusterManagers>,
+    /// What takes the place of the configuration and the rules for images, in a per-user helper process.
+    pub(crate) user_images: Option<UserImageRules>,
     /// The root directory under which configuration files are looked up.
     pub config_root: PathBuf,
     /// The path of the executor binary, set only by tests that run the executor in their own
@@ -134,6 +139,7 @@ impl ExecutorContext {
             users: Vec::new(),
             start_anyway: Vec::new(),
             managers: None,
+            user_images: None,
             config_root: config.to_owned(),
             program: None,
             services: Settings::default().services,
@@ -187,6 +193,14 @@ impl ExecutorContext {
         lockkeeper_config::load_config(&self.config_root)
             .map(|loaded| loaded.settings)
             .unwrap_or_default()
+    }
+
+    /// Returns the settings for container images, or `None` if the configuration cannot be read.
+    pub(super) fn image_settings(&self) -> Option<UpdateSettings> {
+        self.user_images
+            .as_ref()
+            .map(UserImageRules::settings)
+            .or_else(|| UpdateSettings::read(&self.config_root))
     }
 
     pub(super) fn current_verify_settings(&self) -> HealthVerifySettings {

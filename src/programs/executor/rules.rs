@@ -44,20 +44,26 @@ impl UpdateSettings {
     #[must_use]
     pub fn read(root: &Path) -> Option<Self> {
         match config::load_config(root) {
-            Ok(config::LoadedConfig { settings, .. }) => Some(Self {
-                selection_fingerprint: settings.package_selection_hash(),
-                defers_reboots: settings.reboot.may_defer(),
-                canary_group: settings.canary.follow,
-                only: Vec::new(),
-                packages: settings.packages,
-                containers: settings.containers,
-                channel: settings.channel,
-                download: settings.download,
-            }),
+            Ok(loaded) => Some(loaded.settings.into()),
             Err(errors) => {
                 tracing::warn!("the configuration cannot be read: {errors}");
                 None
             }
+        }
+    }
+}
+
+impl From<Settings> for UpdateSettings {
+    fn from(settings: Settings) -> Self {
+        Self {
+            selection_fingerprint: settings.package_selection_hash(),
+            defers_reboots: settings.reboot.may_defer(),
+            canary_group: settings.canary.follow,
+            only: Vec::new(),
+            packages: settings.packages,
+            containers: settings.containers,
+            channel: settings.channel,
+            download: settings.download,
         }
     }
 }

@@ -42,7 +42,7 @@ use tokio::time::timeout;
 
 use super::{
     baseline, channel,
-    container_images::retag,
+    container_images::{retag, rootless},
     conversions::{
         check_json_argument, json_reply, or_dbus_failed_error, or_dbus_package_error,
         parse_optional_plan_id, parse_plan_id, validate_boot_id,
@@ -214,6 +214,7 @@ impl ExecutorMethods for AuthorizedCall {
         let clean_up = async {
             let _ = self.context.systemd.stop_matching_units(PULL_UNIT).await;
             let _ = or_dbus_failed_error(retag::recover_interrupted_pull(&self.context).await);
+            let _ = or_dbus_failed_error(Box::pin(rootless::cancel_pulls(&self.context)).await);
         };
         self.context.retag_lock.run_until_preempted(Box::pin(work), clean_up).await
     }

@@ -16,7 +16,7 @@ use lockkeeper_workloads::{container::ContainerEngine, container_images::newer_t
 use tokio::time::timeout;
 use zbus::Connection;
 
-use super::{EngineClient, client::strip_digest_prefix, error::ContainerError};
+use super::{EngineClient, client::strip_digest_prefix, error::ContainerError, login::own_home};
 
 /// The unit in which `docker pull` runs. It outlives a cancelled call unless it is stopped.
 pub const PULL_UNIT: &str = "lockkeeper-pull.service";
@@ -69,7 +69,7 @@ impl EngineClient {
         }
     }
 
-    /// Pulls `tag`, which may be a digest, with root's login to its registry. Afterwards the local tag
+    /// Pulls `tag`, which may be a digest, with the current user's login to its registry. Afterwards the local tag
     /// points to the pulled image.
     pub async fn pull_image(
         &self,
@@ -92,7 +92,7 @@ impl EngineClient {
                 "--",
                 &format!("{}{separator}{}", tag.repository, tag.tag),
             ],
-            environment: &[&self.docker_host_variable()],
+            environment: &[&self.docker_host_variable(), &format!("HOME={}", own_home())],
             input: &[],
             limit: CLI_PULL_TIMEOUT,
         };

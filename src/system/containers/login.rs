@@ -1,4 +1,4 @@
-//! Reads root's login to a registry, as `docker login` or `podman login` has stored it. Errors are
+//! Reads the current user's login to a registry, as `docker login` or `podman login` has stored it. Errors are
 //! dropped, because their texts could quote a password.
 
 use std::{fs, path::Path, time::Duration};
@@ -8,24 +8,31 @@ use lockkeeper_core::image_name::DOCKER_HUB;
 use lockkeeper_host::trust::resolve_trusted_program;
 use lockkeeper_systemd::scripts::{self, ScriptSpec};
 use lockkeeper_workloads::container_images::newer_tags::RegistryLogin;
+use rustix::process::geteuid;
 use serde_json::Value;
 use zbus::Connection;
 
-const LOGIN_FILES: [&str; 4] = [
-    "/root/.docker/config.json",
-    "/run/containers/0/auth.json",
-    "/run/user/0/containers/auth.json",
-    "/root/.config/containers/auth.json",
-];
 const HELPER_DIRS: [&str; 2] = ["/usr/local/bin", "/usr/bin"];
 const HELPER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The name under which Docker stores the login to Docker Hub.
 const DOCKER_HUB_LOGIN_NAME: &str = "https://index.docker.io/v1/";
 
-/// Returns root's login to `registry`, if there is one that can be read.
+/// Returns the current user's home directory, in which the engines look for logins.
+pub(super) fn own_home() -> String {
+    let home = std::env::home_dir().filter(|_| !geteuid().is_root());
+    home.map_or_else(|| "/root".to_owned(), |home| home.display().to_string())
+}
+
+/// Returns the login to `registry`, if there is one that can be read.
 pub async fn find_login(bus: &Connection, registry: &str) -> Option<RegistryLogin> {
     let server = if registry == DOCKER_HUB { DOCKER_HUB_LOGIN_NAME } else { registry };
-    for file in LOGIN_FILES {
+    let (home, uid) = (own_home(), geteuid().as_raw());
+    for file in [
+        format!("{home}/.docker/config.json"),
+        format!("/run/containers/{uid}/auth.json"),
+        format!("/run/user/{uid}/containers/auth.json"),
+        format!("{home}/.config/containers/auth.json"),
+    ] {
         let config: Value =
             serde_json::from_slice(&fs::read(file).unwrap_or_default()).unwrap_or_default();
         let helper = config["credHelpers"][server].as_str().or(config["credsStore"].as_str());
@@ -56,7 +63,7 @@ async fn ask_helper(bus: &Connection, helper: &str, server: &str) -> Option<Regi
         description: "lockkeeper: credential helper",
         program: &HELPER_DIRS.iter().map(path).find(|path| is_trusted(path.as_path()))?,
         arguments: &["get"],
-        environment: &[],
+        environment: &[&format!("HOME={}", own_home())],
         input: server.as_bytes(),
         limit: HELPER_TIMEOUT,
     };

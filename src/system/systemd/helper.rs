@@ -40,6 +40,8 @@ pub struct UserHelperSpec<'a> {
     pub argv: &'a [&'a str],
     /// The user to run as. `None` if a drop-in for the unit's name sets the user and the sandbox.
     pub uid: Option<u32>,
+    /// A directory below `/var/lib` that only the user can enter, for the helper's files.
+    pub state_dir: Option<&'a str>,
     /// All of the unit's processes are killed after this long.
     pub limit: Duration,
 }
@@ -51,7 +53,15 @@ pub async fn run_helper_as_user(
     helper: &UserHelperSpec<'_>,
     request: &[u8],
 ) -> Result<String, UserHelperError> {
-    let UserHelperSpec { unit, description, argv, uid, limit } = helper;
+    let UserHelperSpec { unit, description, argv, uid, state_dir, limit } = helper;
+    let input = oneshot::create_stdin(request).map_err(OneshotError::wrap_io_error(unit))?;
+    let state = |dir: &&str| {
+        [
+            ("StateDirectory", vec![(*dir).to_owned()].into()),
+            ("StateDirectoryMode", 0o700_u32.into()),
+        ]
+    };
+    let more = state_dir.iter().flat_map(state).collect();
     let (reader, writer) = io::pipe().map_err(OneshotError::wrap_io_error(unit))?;
     let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader));
     let reader = reader.map_err(OneshotError::wrap_io_error(unit))?;
@@ -65,16 +75,17 @@ pub async fn run_helper_as_user(
         user: *uid,
     };
     let invalid_response = || UserHelperError::InvalidResponse { unit: (*unit).to_owned() };
-    let response = match oneshot::run_oneshot_unit(bus, &oneshot, request, writer).await {
-        Err(error) => Err(error.into()),
-        Ok(ended) if ended.result != "success" => {
-            Err(UserHelperError::Failed { unit: (*unit).to_owned(), result: ended.result })
-        }
-        Ok(_) => match timeout(HELPER_OUTPUT_EOF_TIMEOUT, &mut reading).await {
-            Ok(Ok(Ok(response))) => Ok(response),
-            _ => Err(invalid_response()),
-        },
-    };
+    let response =
+        match oneshot::run_oneshot_with_stdin_fd(bus, &oneshot, input, writer, more).await {
+            Err(error) => Err(error.into()),
+            Ok(ended) if ended.result != "success" => {
+                Err(UserHelperError::Failed { unit: (*unit).to_owned(), result: ended.result })
+            }
+            Ok(_) => match timeout(HELPER_OUTPUT_EOF_TIMEOUT, &mut reading).await {
+                Ok(Ok(Ok(response))) => Ok(response),
+                _ => Err(invalid_response()),
+            },
+        };
     reading.abort();
     let response = response?;
     if response.len() as u64 > MAX_HELPER_RESPONSE_BYTES {

@@ -1,12 +1,13 @@
 //! New versions as a registry or a store offers them, and what the rules let through.
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::{Change, ChangeItem, ChangeKind};
 use crate::packages::{kept_back::KeepBackReason, plan::DataStep, version::NamedVersion};
 
 /// The new versions of everything that is updated together.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     pub kind: ChangeKind,
     /// The [`Change::name`].
@@ -14,7 +15,7 @@ pub struct Offer {
     pub items: Vec<OfferedItem>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferedItem {
     pub item: ChangeItem,
     /// What the old and the new version say about the programs in them, for the list of data steps.

@@ -27,7 +27,6 @@ use crate::{
     changes::{store::ChangeStore, updater::UndoCause},
     context::ExecutorContext,
     error::{AnyError, WorkloadError},
-    rules::UpdateSettings,
     workloads::record_file,
 };
 
@@ -36,7 +35,7 @@ pub(super) async fn plan_update(
     context: &ExecutorContext,
     wanted: &Change,
 ) -> Result<Result<StartedUpdate, String>, WorkloadError> {
-    let Some(rules) = UpdateSettings::read(&context.config_root) else {
+    let Some(rules) = context.image_settings() else {
         return Ok(Err("the configuration cannot be read".to_owned()));
     };
     let survey = Survey::take(context, &rules).await?;
@@ -163,7 +162,7 @@ async fn describe_confirmed_update(
     change: &Change,
     has_retag_lock: bool,
 ) -> Result<Result<StartedUpdate, String>, WorkloadError> {
-    let Some(rules) = UpdateSettings::read(&context.config_root) else {
+    let Some(rules) = context.image_settings() else {
         return Ok(Err("the configuration cannot be read".to_owned()));
     };
     let mut survey = Survey::take(context, &rules).await?;

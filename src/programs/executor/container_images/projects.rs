@@ -50,6 +50,9 @@ pub(super) async fn check_projects(
     only: Option<&str>,
 ) -> Result<(), WorkloadError> {
     let context = survey.context;
+    if context.user_images.is_some() {
+        return Ok(());
+    }
     let is_named = |own: &Container| matches_any_glob(&survey.rules.containers.update, &own.image);
     for group in survey.existing_groups(client).await? {
         let GroupKind::Project(name) = &group.kind else { continue };

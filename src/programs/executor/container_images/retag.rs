@@ -44,6 +44,9 @@ pub(crate) fn allowed_container_images(
     context: &ExecutorContext,
     rules: &UpdateSettings,
 ) -> Result<ImagePinPolicy, WorkloadError> {
+    if let Some(own) = &context.user_images {
+        return Ok(own.allowed.clone());
+    }
     let follows = rules.channel.is_some();
     Ok(if follows {
         context.channel.load_release_history()?.container_image_policy()

@@ -178,7 +178,10 @@ impl<'a> Survey<'a> {
             references: &references,
             journal: &read_image_journal(self.context)?,
             variables: &variables,
-            admit: &|offer| rules.admit(offer),
+            admit: &|offer| match &self.context.user_images {
+                Some(own) => own.admit(offer),
+                None => rules.admit(offer),
+            },
         };
         Ok(EnginePlans { plans: plan_updates(groups, &facts), references })
     }
@@ -233,6 +236,12 @@ impl<'a> Survey<'a> {
         group: &ContainerGroup,
     ) -> Result<Option<String>, WorkloadError> {
         let name = match &group.kind {
+            GroupKind::Project(_) if self.context.user_images.is_some() => {
+                return Ok(Some(
+                    "rootless Compose projects are not updated: use Quadlets, or workloads.ignore"
+                        .to_owned(),
+                ));
+            }
             GroupKind::Project(name) => name,
             GroupKind::Units(units) => {
                 for unit in units.iter().filter_map(|name| self.services.get(name)) {
@@ -292,8 +301,7 @@ pub(crate) async fn describe_image_upkeep(
     context: &ExecutorContext,
 ) -> Result<Vec<ImageUpkeep>, WorkloadError> {
     let clients = containers::connect_active_engines(&context.systemd).await?;
-    let Some(rules) = UpdateSettings::read(&context.config_root).filter(|_| !clients.is_empty())
-    else {
+    let Some(rules) = context.image_settings().filter(|_| !clients.is_empty()) else {
         return Ok(Vec::new());
     };
     let (survey, journal) = (Survey::take(context, &rules).await?, read_image_journal(context)?);

@@ -59,8 +59,11 @@ pub(crate) async fn update_containers(
     let planned = match begun {
         Some(started) => Ok(started),
         None => match plan_update(context, wanted).await? {
-            Ok(started) => run_hooks(context, &started).await?.map(|()| started),
-            refusal => refusal,
+            // Root runs them for a user's containers.
+            Ok(started) if context.user_images.is_none() => {
+                run_hooks(context, &started).await?.map(|()| started)
+            }
+            other => other,
         },
     };
     let started = match planned {
@@ -114,7 +117,7 @@ pub(crate) fn reopen_rollback(context: &ExecutorContext) -> Result<(), WorkloadE
 }
 
 /// After a reboot, starts the workloads that the containers of the update may need.
-async fn restore_other_workloads(
+pub(super) async fn restore_other_workloads(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     started: Option<&StartedUpdate>,
@@ -137,7 +140,7 @@ async fn restore_now(
 }
 
 /// Runs the `pre-containers` hooks. If the update has to wait, starts what they have stopped.
-async fn run_hooks(
+pub(super) async fn run_hooks(
     context: &ExecutorContext,
     started: &StartedUpdate,
 ) -> Result<Result<(), String>, WorkloadError> {

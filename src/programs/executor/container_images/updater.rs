@@ -15,10 +15,17 @@ use lockkeeper_workloads::{
     container_images::{journal::StartedUpdate, pull::ImagePullReport},
 };
 
-use super::{clean_up, health, journal::read_image_journal, prepare::plan_rollback, pull, update};
+use super::{
+    clean_up, health,
+    journal::read_image_journal,
+    prepare::plan_rollback,
+    pull,
+    rootless::{self, UserImages},
+    update,
+};
 use crate::{
     changes::{
-        store::ConfirmedChange,
+        store::{ChangeStore, ConfirmedChange},
         updater::{Failures, HealthPoll, UndoCause, Updater},
     },
     context::ExecutorContext,
@@ -45,11 +52,17 @@ impl Updater for ContainerImages {
         if settings.containers.image_globs_to_pull().is_empty() {
             return Ok(Vec::new());
         }
-        pull::pull_container_images(context, settings, report).await
+        let own = pull::pull_container_images(context, settings, report).await?;
+        Ok([own, rootless::pull_images(context, report).await?].concat())
     }
 
     async fn running(&self, context: &ExecutorContext) -> Result<Vec<NamedVersion>, WorkloadError> {
         let (journal, mut all) = (read_image_journal(context)?, Vec::new());
+        // Only what root has seen pass its health check counts of a user's images.
+        let confirmed = ChangeStore::load(context)?.confirmed.into_iter().map(|own| own.change);
+        for change in confirmed.filter(|change| UserImages::owning(context, change).is_some()) {
+            all.extend(change.versions());
+        }
         if journal.pulled.is_empty() {
             return Ok(all);
         }
@@ -77,16 +90,23 @@ impl Updater for ContainerImages {
     async fn apply(&self, executor: &Executor, change: &Change) -> Result<InstallReport, Error> {
         let _guards =
             (executor.workloads_lock.lock().await, executor.context.retag_lock.preempt().await);
-        Ok(update::update_containers(&executor.context, change).await?)
+        Ok(match UserImages::owning(&executor.context, change) {
+            Some(user) => user.install(change).await?,
+            None => update::update_containers(&executor.context, change).await?,
+        })
     }
 
     async fn judge(
         &self,
         executor: &Executor,
-        _: &Change,
+        change: &Change,
         poll: &mut HealthPoll,
     ) -> Result<(), Error> {
         let has_failed = poll.has_failed_before();
+        if let Some(user) = UserImages::owning(&executor.context, change) {
+            user.judge(change, &mut poll.report, has_failed).await;
+            return Ok(());
+        }
         Ok(health::check_updated_containers(&executor.context, &mut poll.report, has_failed)
             .await?)
     }
@@ -96,7 +116,10 @@ impl Updater for ContainerImages {
         context: &ExecutorContext,
         confirmed: &ConfirmedChange,
     ) -> Result<Failures, WorkloadError> {
-        health::find_crashes(context, confirmed).await
+        match UserImages::owning(context, &confirmed.change) {
+            Some(user) => Ok(user.find_crashes(&confirmed.change).await),
+            None => health::find_crashes(context, confirmed).await,
+        }
     }
 
     async fn preview_undo(
@@ -104,6 +127,9 @@ impl Updater for ContainerImages {
         executor: &Executor,
         change: &Change,
     ) -> Result<RollbackPreview, Error> {
+        if UserImages::owning(&executor.context, change).is_some() {
+            return Ok(RollbackPreview::of(change));
+        }
         // During a pull, Compose would take the moved tag for a change, so its last answer counts.
         let guard = executor.context.retag_lock.try_lock();
 
@@ -124,6 +150,9 @@ impl Updater for ContainerImages {
     ) -> Result<RollbackReply, Error> {
         let _guards =
             (executor.workloads_lock.lock().await, executor.context.retag_lock.preempt().await);
+        if let Some(user) = UserImages::owning(&executor.context, change) {
+            return Ok(user.undo(change).await?.into());
+        }
         let report = update::roll_back_containers(&executor.context, change, cause).await?;
         let started = read_image_journal(&executor.context)?.started;
         let note =
@@ -137,11 +166,16 @@ impl Updater for ContainerImages {
         })
     }
 
-    fn reopen(&self, context: &ExecutorContext, _: &Change) -> Result<(), Error> {
-        Ok(update::reopen_rollback(context)?)
+    fn reopen(&self, context: &ExecutorContext, change: &Change) -> Result<(), Error> {
+        Ok(UserImages::owning(context, change)
+            .map_or_else(|| update::reopen_rollback(context), |user| user.reopen())?)
     }
 
-    async fn confirm(&self, executor: &Executor, _: &Change) -> Result<bool, Error> {
+    async fn confirm(&self, executor: &Executor, change: &Change) -> Result<bool, Error> {
+        if let Some(user) = UserImages::owning(&executor.context, change) {
+            let _guard = executor.context.retag_lock.preempt().await;
+            return Ok(user.confirm().await?);
+        }
         Ok(clean_up::confirm_container_update(&executor.context).await?)
     }
 }

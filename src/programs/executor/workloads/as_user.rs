@@ -18,10 +18,10 @@ use rustix::process::geteuid;
 pub use super::user_protocol::USER_HELPER_SUBCOMMAND;
 use super::{
     outlook, record, restore,
-    user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask},
+    user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user},
     verify,
 };
-use crate::{context::ExecutorContext, error::WorkloadError};
+use crate::{container_images::rootless_helper, context::ExecutorContext, error::WorkloadError};
 
 /// The maximum size of a request to the per-user helper.
 const MAX_USER_HELPER_REQUEST_BYTES: u64 = 8 << 20;
@@ -77,8 +77,9 @@ async fn handle_user_helper_request(
     let resurrected =
         if stop_resurrected { ResurrectedPolicy::Stop } else { ResurrectedPolicy::Report };
     let systemd = Systemd::for_user(bus, runtime.to_owned());
-    // The helper keeps no state files and manages no other users.
-    let context = ExecutorContext::new(runtime, systemd, Vec::new(), Path::new("/"));
+    // The helper has state files only for images, and manages no other users.
+    let state = Path::new("/var/lib").join(state_dir_of_user(geteuid().as_raw()));
+    let context = ExecutorContext::new(&state, systemd, Vec::new(), Path::new("/"));
     let users = Vec::new();
     let context = context.with_workload_settings(WorkloadSettings {
         ignore,
@@ -106,6 +107,9 @@ async fn handle_user_helper_request(
             UserHelperResponse::Restored(
                 restore::restore_recorded_workloads(&context, &record, grace).await?,
             )
+        }
+        UserHelperTask::Images(request) => {
+            UserHelperResponse::Images(Box::pin(rootless_helper::handle(context, *request)).await?)
         }
         UserHelperTask::Foresee => UserHelperResponse::Foreseen(Box::new(
             outlook::predict_own_workloads_after_reboot(&context).await?,

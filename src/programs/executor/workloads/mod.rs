@@ -30,6 +30,6 @@ mod snapshot;
 pub(super) mod start_containers;
 pub(super) mod stopped_since_record;
 mod supervisor;
-mod user_protocol;
+pub(crate) mod user_protocol;
 pub(super) mod users;
 pub(crate) mod verify;

@@ -94,7 +94,7 @@ pub(crate) async fn ask_rebootctl<T: DeserializeOwned>(
 ) -> Result<T, AnyError> {
     let rebootctl = rebootctl_beside(&context.executor_binary_path()?);
     let argv = &[&*rebootctl.to_string_lossy(), subcommand];
-    let helper = UserHelperSpec { unit, description, argv, uid: None, limit };
+    let helper = UserHelperSpec { unit, description, argv, uid: None, state_dir: None, limit };
     let response =
         run_helper_as_user(context.systemd.bus(), &helper, &serde_json::to_vec(request)?).await?;
     Ok(serde_json::from_str(&response)?)

@@ -19,7 +19,7 @@ use lockkeeper_workloads::{
 use super::{checks, record::add_processes, supervisor, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
-    container_images::survey::describe_image_upkeep,
+    container_images::{rootless, survey::describe_image_upkeep},
     context::ExecutorContext,
     error::WorkloadError,
 };
@@ -51,6 +51,7 @@ pub(crate) async fn predict_all_workloads_after_reboot(
                 outlook.warnings.push(format!("container images: {}", format_error_chain(&error)));
             }
         }
+        outlook.images.extend(rootless::describe_upkeep(context).await?);
     }
     Ok(outlook)
 }

@@ -7,8 +7,15 @@ use lockkeeper_workloads::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::container_images::rootless_protocol::ImageRequest;
+
 /// The subcommand that starts the executable as a user helper.
 pub const USER_HELPER_SUBCOMMAND: &str = "as-user";
+
+/// Returns the directory below `/var/lib` in which a user's helper keeps its state.
+pub(super) fn state_dir_of_user(uid: u32) -> String {
+    format!("lockkeeper-users/{uid}")
+}
 
 /// A request from the executor to a per-user helper process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,6 +53,8 @@ pub(crate) enum UserHelperTask {
     Verify { record: Box<WorkloadRecord> },
     /// Predict what a reboot would do to the user's workloads.
     Foresee,
+    /// Take a step of an update of the user's container images.
+    Images(Box<ImageRequest>),
 }
 
 /// The response of a per-user helper process to the executor.
@@ -59,6 +68,8 @@ pub(crate) enum UserHelperResponse {
     Judged(WorkloadHealth),
     /// The predicted effect of a reboot on the user's workloads.
     Foreseen(Box<RebootOutlook>),
+    /// The result of a step of an image update, whose type depends on the step.
+    Images(serde_json::Value),
     /// The helper failed with this error message.
     Unable(String),
 }

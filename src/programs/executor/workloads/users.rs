@@ -23,7 +23,9 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask};
+use super::user_protocol::{
+    UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user,
+};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 const MAX_CONCURRENT_USER_HELPERS: usize = 4;
@@ -196,7 +198,7 @@ async fn users_with_managed_workloads(
 }
 
 /// Returns whether the user's service manager is running. Without it, the user has no workloads.
-async fn is_user_manager_running(
+pub(crate) async fn is_user_manager_running(
     context: &ExecutorContext,
     user: &LingeringUser,
 ) -> Result<bool, String> {
@@ -402,13 +404,14 @@ async fn lingering_users_by_name(
     Ok(users.into_iter().map(|user| (user.name.clone(), user)).collect())
 }
 
-async fn run_user_helper(
+pub(crate) async fn run_user_helper(
     context: &ExecutorContext,
     user: &LingeringUser,
     operation: &str,
     task: UserHelperTask,
     limit: Duration,
 ) -> Result<UserHelperResponse, String> {
+    let state_dir = matches!(task, UserHelperTask::Images(_)).then(|| state_dir_of_user(user.uid));
     let order = UserHelperRequest {
         task,
         ignore: context.ignore.clone(),
@@ -418,12 +421,13 @@ async fn run_user_helper(
     };
     let order = serde_json::to_vec(&order).map_err(|error| format_error_chain(&error))?;
     let program = own_executable().map_err(|error| format_error_chain(&error))?;
-    let unit = format!("lockkeeper-user-{}-{operation}.service", user.uid);
+    let unit = helper_unit(user, operation);
     let asked = UserHelperSpec {
         unit: &unit,
         description: "lockkeeper: helper for a user's rootless workloads",
         argv: &[&program.to_string_lossy(), super::user_protocol::USER_HELPER_SUBCOMMAND],
         uid: Some(user.uid),
+        state_dir: state_dir.as_deref(),
         limit,
     };
     let answer = helper::run_helper_as_user(context.systemd.bus(), &asked, &order).await;
@@ -436,12 +440,17 @@ async fn run_user_helper(
     }
 }
 
+pub(crate) fn helper_unit(user: &LingeringUser, operation: &str) -> String {
+    format!("lockkeeper-user-{}-{operation}.service", user.uid)
+}
+
 fn describe_unexpected_helper_response(answer: &UserHelperResponse) -> String {
     let kind = match answer {
         UserHelperResponse::Recorded(_) => "a record",
         UserHelperResponse::Restored(_) => "a list of started workloads",
         UserHelperResponse::Judged(_) => "a verification result",
         UserHelperResponse::Foreseen(_) => "a reboot prediction",
+        UserHelperResponse::Images(_) => "a result about images",
         UserHelperResponse::Unable(_) => "an error",
     };
     format!("unexpected response from the user's helper process: {kind}")
