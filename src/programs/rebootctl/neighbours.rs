@@ -2,6 +2,7 @@
 //! `PackageKit`, snapd and the updaters of containers), so that `rebootctl doctor` can warn about them.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -11,10 +12,15 @@ use lockkeeper_doctor::{
     ContainerUpdaters, CronAptActivity, OtherUpdaters, PackageKitActivity,
     UnattendedUpgradesActivity,
 };
-use lockkeeper_host::{command::CommandError, processes::list_processes};
+use lockkeeper_host::{
+    command::{CommandError, HostCommand},
+    processes::list_processes,
+};
 use lockkeeper_systemd::unit_files::can_unit_get_started;
 
 use super::migrate::unattended;
+
+pub(crate) const PODMAN_TIMER: &str = "podman-auto-update.timer";
 
 /// Detects the other updaters of the system at `root`. If `apt_config` is given, it is passed to
 /// apt as `APT_CONFIG`.
@@ -39,7 +45,7 @@ pub async fn detect_other_updaters(
 
 /// Detects the programs that update this machine's containers.
 pub(crate) fn detect_container_updaters(root: &Path) -> ContainerUpdaters {
-    let timer = "podman-auto-update.timer";
+    let timer = PODMAN_TIMER;
     let is_installed = ["usr/lib", "lib"]
         .iter()
         .any(|dir| root.join(dir).join("systemd/system").join(timer).exists());
@@ -48,6 +54,18 @@ pub(crate) fn detect_container_updaters(root: &Path) -> ContainerUpdaters {
         watchtower: list_processes()
             .is_ok_and(|all| all.iter().any(|process| process.name == "watchtower")),
     }
+}
+
+/// Returns the images of root's containers that Podman's timer updates.
+pub(crate) async fn images_updated_by_podman(root: &Path) -> Vec<String> {
+    if !detect_container_updaters(root).podman {
+        return Vec::new();
+    }
+    let list = ["ps", "--filter=label=io.containers.autoupdate=registry", "--format={{.Image}}"];
+    let output = HostCommand::new("podman").args(list).run_unchecked().await;
+    let images: BTreeSet<_> =
+        output.iter().flat_map(|own| own.stdout.lines()).map(str::to_owned).collect();
+    images.into_iter().collect()
 }
 
 async fn unattended_upgrades_activity(

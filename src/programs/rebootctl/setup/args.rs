@@ -63,6 +63,7 @@ pub struct JoinArgs {
 
 /// The options that `init` and `join` share. A setting without an option keeps its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag on the command line")]
 pub struct SetupOptions {
     /// When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default
     /// at the first setup: as unattended-upgrades did, or else daily 03:00-05:00).
@@ -95,6 +96,9 @@ pub struct SetupOptions {
     /// Leave unattended-upgrades as it is.
     #[arg(long)]
     pub keep_unattended_upgrades: bool,
+    /// Update the images that podman-auto-update.timer updates, and disable that timer.
+    #[arg(long)]
+    pub replace_podman_auto_update: bool,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

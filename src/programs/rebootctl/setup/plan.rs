@@ -34,6 +34,8 @@ pub(super) struct Machine<'a> {
     /// An encrypted volume for which the boot may wait.
     pub(super) passphrase: Option<String>,
     pub(super) has_snap_services: bool,
+    /// The images that Podman's own timer updates.
+    pub(super) podman_images: Vec<String>,
     has_left: bool,
     drop_in: DropIn<'a>,
 }
@@ -52,6 +54,7 @@ pub(super) struct SetupPlan {
     pub(super) obsolete: Vec<PathBuf>,
     pub(super) config: LoadedConfig,
     pub(super) replaces_unattended: bool,
+    pub(super) replaces_podman_timer: bool,
     /// The options of unattended-upgrades that were not carried over.
     pub(super) left: Vec<UnmigratedOption>,
 }
@@ -69,6 +72,7 @@ impl<'a> Machine<'a> {
             unattended,
             passphrase,
             has_snap_services: neighbours::has_snap_services(root),
+            podman_images: Vec::new(),
             has_left: left_drop_in_path(root).exists(),
             drop_in: DropIn::read(root, INIT_DROP_IN)?,
         })
@@ -108,6 +112,22 @@ impl<'a> Machine<'a> {
             settings.extend(carried_over);
             left = translation.unmigrated;
         }
+        let replaces_podman_timer =
+            options.replace_podman_auto_update && !self.podman_images.is_empty();
+        if replaces_podman_timer {
+            let mut images = self.config.settings.containers.update.clone();
+            images.extend(
+                self.podman_images
+                    .iter()
+                    .filter(|image| !images.contains(image))
+                    .cloned()
+                    .collect::<Vec<_>>(),
+            );
+            settings.extend([
+                Setting::new("containers.update", images),
+                Setting::new("containers.start_cycle", true),
+            ]);
+        }
         let is_first = self.is_first_setup();
         // A machine that has rebooted by itself so far gets its passphrase from somewhere.
         let may_wait_at_boot = self.passphrase.is_some() && !replaces_unattended;
@@ -124,15 +144,22 @@ impl<'a> Machine<'a> {
         }
         let webhook = options.webhook.as_deref().map(webhook_url_file).transpose()?;
         let (drop_in, config) = self.drop_in.with_settings(&settings)?;
-        if replaces_unattended
+        if (replaces_unattended || replaces_podman_timer)
             && command == SetupCommand::Init
             && config.settings.strategy == Strategy::Off
         {
-            let why = "strategy is \"off\", so nothing would install updates in the place of unattended-upgrades";
+            let why = "strategy is \"off\", so nothing would install updates in the place of the other updater";
             return Err(CliError::failed(why));
         }
         let files = webhook.into_iter().chain(drop_in).collect();
-        Ok(SetupPlan { files, obsolete: Vec::new(), config, replaces_unattended, left })
+        Ok(SetupPlan {
+            files,
+            obsolete: Vec::new(),
+            config,
+            replaces_unattended,
+            replaces_podman_timer,
+            left,
+        })
     }
 
     /// Returns whether `key` is among `settings`, or an administrator has set it in a file.

@@ -62,6 +62,15 @@ pub(super) fn ask_for_options(
             },
         )?;
     }
+    if !machine.podman_images.is_empty() {
+        dialog.ask(
+            "Disable podman-auto-update.timer, and update its images with a health check?",
+            "no",
+            |options, answer| {
+                parse_yes_or_no(answer).map(|yes| options.replace_podman_auto_update = yes)
+            },
+        )?;
+    }
     dialog.ask(
         "Which updates (distribution, security, or all for third-party archives too)?",
         &describe_updates(&config),

@@ -9,7 +9,7 @@ use std::{
 use lockkeeper_config::load_config;
 use lockkeeper_core::text::sanitize_to_one_line;
 use lockkeeper_doctor::{UnattendedUpgradesActivity, describe_passphrase};
-use lockkeeper_host::{node, state_file};
+use lockkeeper_host::{command::HostCommand, node, state_file};
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options};
 use lockkeeper_named_files::AGENT_SERVICE;
 
@@ -30,6 +30,7 @@ use crate::{
     },
     error::CliError,
     migrate::unattended,
+    neighbours::{self, PODMAN_TIMER},
     output::OutputFormat,
 };
 
@@ -76,7 +77,9 @@ fn require_root() -> Result<(), CliError> {
 async fn inspect_machine() -> Result<Machine<'static>, CliError> {
     require_root()?;
     let root = Path::new("/");
-    Machine::read(root, translate_active_unattended_upgrades(root).await?)
+    let mut machine = Machine::read(root, translate_active_unattended_upgrades(root).await?)?;
+    machine.podman_images = neighbours::images_updated_by_podman(root).await;
+    Ok(machine)
 }
 
 async fn translate_active_unattended_upgrades(
@@ -120,6 +123,9 @@ async fn apply_and_report(
     }
     if machine.has_snap_services && !config.settings.snaps.update {
         text.push_str("Note: snapd restarts the services of snaps at any time; `--snaps lockkeeper` gives them their turn.\n");
+    }
+    if !machine.podman_images.is_empty() && !plan.replaces_podman_timer {
+        text.push_str("Note: Podman updates containers at any time; `--replace-podman-auto-update` gives them their turn.\n");
     }
     if machine.unattended.is_some() && !plan.replaces_unattended {
         text.push_str("Note: unattended-upgrades still installs updates, outside this window.\n");
@@ -171,6 +177,14 @@ async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliErro
             "Disabled unattended-upgrades, and took over its settings; to enable it again: rm {}",
             file.display()
         );
+    }
+    if plan.replaces_podman_timer {
+        HostCommand::new("systemctl")
+            .args(["disable", "--now", PODMAN_TIMER])
+            .output()
+            .await
+            .map_err(CliError::from_error)?;
+        let _ = writeln!(changes, "Disabled {PODMAN_TIMER}, and took over its images.");
     }
     Ok(changes)
 }
