@@ -5,7 +5,10 @@ use lockkeeper_core::{error::format_error_chain, image_name::short_image_id};
 use lockkeeper_workloads::container_images::journal::{RecreateMethod, UpdateStep};
 use tracing::{debug, info, warn};
 
-use super::journal::{edit_image_journal, read_image_journal};
+use super::{
+    journal::{edit_image_journal, read_image_journal},
+    retag::release_tagged_image,
+};
 use crate::{changes::store::ChangeStore, context::ExecutorContext, error::WorkloadError};
 
 /// Ends the cycle's container update, and returns whether it is installed.
@@ -48,8 +51,11 @@ pub(super) async fn remove_unused_images(
     context: &ExecutorContext,
     client: &EngineClient,
 ) -> Result<(), WorkloadError> {
-    let (mut known, kept) =
-        (read_image_journal(context)?.known_images, ChangeStore::kept(context)?);
+    let (journal, kept) = (read_image_journal(context)?, ChangeStore::kept(context)?);
+    for pulled in journal.pulled.iter().filter(|pulled| pulled.engine == client.engine()) {
+        release_tagged_image(client, &pulled.reference).await?;
+    }
+    let mut known = journal.known_images;
     known.retain(|(_, id)| {
         !kept.iter().flat_map(|own| &own.change.items).any(|item| item.old == *id)
     });

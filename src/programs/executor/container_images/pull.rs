@@ -92,28 +92,35 @@ pub async fn pull_container_images(
     Ok(admissions)
 }
 
-/// Pulls the images that were pruned together with their one-shot services. Each gets the image that it
+/// Puts back the tags and the one-shot services' images that a prune has removed. Each gets the image that it
 /// had, if that is still published, so that a newer one is an update like any other.
 async fn restore_pruned_images(
     survey: &Survey<'_>,
     client: &EngineClient,
 ) -> Result<(), WorkloadError> {
     let (bus, journal) = (survey.context.systemd.bus(), read_image_journal(survey.context)?);
-    let all = survey.groups(client).await?.into_iter().flat_map(|group| group.containers);
-    for Container { image, compose, .. } in all.filter(|own| own.image_id.is_empty()) {
+    for Container { image, image_id, compose, .. } in
+        survey.groups(client).await?.into_iter().flat_map(|group| group.containers)
+    {
         let service = compose.and_then(|own| {
             journal.projects.get(&own.project)?.last_passed.as_ref()?.services.get(&own.service)
         });
-        let Some(service) = service.filter(|own| own.image.is_some()) else { continue };
+        let pruned = service.filter(|own| image_id.is_empty() && own.image.is_some());
+        let manifest = journal.manifest_of(pruned.map_or(&image_id, |own| &own.image_id));
+        if (pruned.is_none() && manifest.is_none()) || client.inspect_image(&image).await?.is_some()
+        {
+            continue;
+        }
         // A reference with a digest can only be one image.
         let exact =
             image.split_once('@').map(|(repository, tag)| TaggedImageReference { repository, tag });
         let Some(tag) = exact.or(TaggedImageReference::parse(&image)) else { continue };
-        if let Some(digest) = journal.manifest_of(&service.image_id)
+        if let Some(digest) = &manifest.map(|digits| format!("sha256:{digits}"))
             && client.pull_image(bus, &TaggedImageReference { tag: digest, ..tag }).await.is_ok()
         {
             client.tag_image(&format!("{}@{digest}", tag.repository), &tag).await?;
-        } else if (exact.is_some() || survey.allowed == ImagePinPolicy::ByTag)
+        } else if pruned.is_some()
+            && (exact.is_some() || survey.allowed == ImagePinPolicy::ByTag)
             && let Err(error) = client.pull_image(bus, &tag).await
         {
             warn!("{image}: {}", format_error_chain(&error));

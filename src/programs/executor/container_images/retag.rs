@@ -67,6 +67,24 @@ pub(super) async fn keep_image(
     client.tag_image(id, &TaggedImageReference { repository, tag: &kept }).await
 }
 
+/// Removes lockkeeper's own tags from the image that `reference` points to. `image prune -a` leaves an image
+/// that is in use only one of its tags, which could be one of those.
+pub(super) async fn release_tagged_image(
+    client: &EngineClient,
+    reference: &str,
+) -> Result<(), ContainerError> {
+    let Some(tag) = TaggedImageReference::parse(reference) else { return Ok(()) };
+    for repository in [PULLED_IMAGES_REPOSITORY, PREVIOUS_IMAGES_REPOSITORY] {
+        let own = format!("{repository}:{}", tag.holding_tag_for_pulled_image());
+        if let Some(kept) = client.inspect_image(&own).await?
+            && client.inspect_image(reference).await?.is_some_and(|tagged| tagged.id == kept.id)
+        {
+            client.remove_image(&own).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Points `tag` back at the image `id`. Keeps the image that the tag pointed to meanwhile under
 /// another tag, and returns that image's id.
 pub(super) async fn restore_image_tag(

@@ -30,7 +30,7 @@ use super::{
     journal::{edit_image_journal, read_image_journal},
     prepare::{plan_rollback, plan_update},
     projects::compose,
-    retag::{self, PREVIOUS_IMAGES_REPOSITORY},
+    retag::{self, PREVIOUS_IMAGES_REPOSITORY, PULLED_IMAGES_REPOSITORY},
 };
 use crate::{
     changes::updater::UndoCause,
@@ -215,9 +215,6 @@ impl<'a> Switch<'a> {
                 self.started.update.name,
                 short_image_id(old)
             );
-            if let Some(tag) = TaggedImageReference::parse(reference) {
-                retag::keep_image(&self.client, old, PREVIOUS_IMAGES_REPOSITORY, &tag).await?;
-            }
         }
         self.point_tags(|image| &image.new).await?;
         if let RecreateMethod::Standalone(own) = &self.started.method {
@@ -281,6 +278,15 @@ impl<'a> Switch<'a> {
     async fn point_tags(&self, id: impl Fn(&ChangeItem) -> &String) -> Result<(), WorkloadError> {
         for image in &self.started.update.items {
             if let Some(tag) = TaggedImageReference::parse(&image.name) {
+                // containerd's store deletes an image with its last tag.
+                for (kept, repository) in [
+                    (&image.old, PREVIOUS_IMAGES_REPOSITORY),
+                    (&image.new, PULLED_IMAGES_REPOSITORY),
+                ] {
+                    if kept != id(image) && self.client.inspect_image(kept).await?.is_some() {
+                        retag::keep_image(&self.client, kept, repository, &tag).await?;
+                    }
+                }
                 self.client.tag_image(id(image), &tag).await?;
             }
         }
