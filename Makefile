@@ -204,7 +204,7 @@ soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc re
 test-next: needs-test-system $(DEB)
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on testing --skip interruptions --skip snapshots
 	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
-NEXT := ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
+NEXT := newest_docker ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
 
 ## test-oldest: some scenarios on Debian 11, which is older than the oldest supported Ubuntu
 test-oldest: needs-lab $(DEB)

@@ -7,11 +7,12 @@ import re
 from dataclasses import dataclass
 
 from .node import Node
+from .stand_ins import inspect
 
 
 @dataclass(frozen=True)
 class Shape:
-    """A project in `/srv/NAME`. In its files, `REGISTRY` stands for the registry's address."""
+    """A project in `/srv/NAME`. In its files, `REGISTRY` stands for the registry's address, and `-> PATH` for a link."""
 
     name: str
     files: dict[str, str]
@@ -23,11 +24,18 @@ class Shape:
         """Writes the project's files, and starts it."""
         for path, text in self.files.items():
             node.write(f"/srv/{self.name}/{path}", text.replace("REGISTRY", registry))
-        node.script(f"cd /srv/{self.name}; exec >&2; docker compose {self.options} up --detach")
+            if text.startswith("-> "):
+                node.script(f"ln -sf {text[3:]} /srv/{self.name}/{path}")
+        self._compose(node, "up --detach")
 
     def update_by_hand(self, node: Node) -> None:
         """Does what the project's own manual would say."""
-        node.script(f"cd /srv/{self.name}; exec >&2; docker compose {self.options} pull; docker compose {self.options} up --detach")
+        self._compose(node, "pull", "up --detach")
+
+    def _compose(self, node: Node, *commands: str) -> None:
+        # The nodes have no buildx.
+        start = f"cd /srv/{self.name}; exec >&2; export HOME=/root DOCKER_BUILDKIT=0"
+        node.script("; ".join([start, *(f"docker compose {self.options} {command}" for command in commands)]))
 
 
 HEALTH_CHECK = "{test: [CMD, test, -e, /www/index.html], interval: 2s}"
@@ -148,7 +156,16 @@ SHAPES = [
 STABLE_IMAGES = ["mariadb:lts", "nginx:stable", "busybox:latest", "client:latest"]
 
 
-def settings(containers: dict[str, dict]) -> dict[str, dict]:
+def assert_equal(node: Node, twin: Node) -> None:
+    """Both have the same containers, with the same settings."""
+    ours, theirs = (_settings(inspect(own)) for own in (node, twin))
+    assert ours.keys() == theirs.keys(), ours.keys() ^ theirs.keys()
+    for name, parts in ours.items():
+        for key, value in parts.items():
+            assert value == theirs[name][key], (name, key, value, theirs[name][key])
+
+
+def _settings(containers: dict[str, dict]) -> dict[str, dict]:
     """What `docker inspect` says of each container, without ids, times and addresses, and with lists in one order."""
     names = {own["Id"]: name for name, own in containers.items()}
 
@@ -156,8 +173,11 @@ def settings(containers: dict[str, dict]) -> dict[str, dict]:
         labels = own["Config"]["Labels"]
         # Both contain ids: that of the replaced container, and that of a network's owner.
         labels.pop("com.docker.compose.replace", None)
+        labels["com.docker.compose.depends_on"] = labels.get("com.docker.compose.depends_on", "").split(",")
         if own["HostConfig"]["NetworkMode"].startswith("container:"):
             del labels["com.docker.compose.config-hash"]
+        if "/" not in own["Config"]["Image"]:  # each machine has built its own
+            own["Image"] = labels["com.docker.compose.image"] = ""
         networks = {name: network["Aliases"] for name, network in own["NetworkSettings"]["Networks"].items()}
         parts = {key: own[key] for key in ("Image", "Config", "HostConfig", "Mounts")}
         text = json.dumps(parts | {"Networks": networks, "Status": own["State"]["Status"]})

@@ -7,7 +7,7 @@ import json
 import re
 
 from lab.cases import SETTINGS, quick
-from lab.compose_shapes import SHAPES, STABLE_IMAGES, Shape, settings
+from lab.compose_shapes import SHAPES, STABLE_IMAGES, Shape, assert_equal
 from lab.fleet import CONFIG, Lab, each
 from lab.node import Node
 from lab.stand_ins import Registry, inspect, versions
@@ -87,14 +87,6 @@ def apply(node: Node, exit_code: int) -> str:
     done = node.run("rebootctl", "apply", "--wait", check=False, timeout=400)
     assert done.returncode == exit_code, (done.stdout, done.stderr, node.explain())
     return done.stdout
-
-
-def assert_equal(node: Node, twin: Node) -> None:
-    ours, theirs = (settings(inspect(own)) for own in (node, twin))
-    assert ours.keys() == theirs.keys(), (list(ours), list(theirs))
-    for name, parts in ours.items():
-        for key, value in parts.items():
-            assert value == theirs[name][key], (name, key, value, theirs[name][key])
 
 
 def restarted(before: dict[str, dict], after: dict[str, dict]) -> set[str]:
