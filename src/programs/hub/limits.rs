@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use lockkeeper_core::{
     lock::{
         change::{SemaphoreAdminOp, SemaphoreChange},
-        order::is_valid_package_list,
+        order::{FleetOrder, is_valid_package_list},
         semaphore::GroupSemaphore,
     },
     text::sanitize_and_truncate_line,
@@ -122,11 +122,7 @@ pub(super) fn check_change(
                 return Err(beyond_limit(why));
             }
         }
-        SemaphoreAdminOp::Order(order)
-            if order.machine.is_none()
-                && !order.is_reboot()
-                && !is_valid_package_list(&order.packages) =>
-        {
+        SemaphoreAdminOp::Order(order) if !has_valid_packages(order) => {
             return Err(beyond_limit(
                 "an order names 1 to 50 packages, without versions or patterns".to_owned(),
             ));
@@ -147,6 +143,14 @@ pub(super) fn check_change(
         )));
     }
     Ok(())
+}
+
+/// Older agents would all take an order for one machine, if it had another list than its own.
+fn has_valid_packages(order: &FleetOrder) -> bool {
+    match order.machine.clone() {
+        Some(machine) => *order == FleetOrder::for_machine(machine, order.id, order.expires),
+        None => order.is_reboot() || is_valid_package_list(&order.packages),
+    }
 }
 
 /// Leaves out the details of the largest groups and records, if clients could not read all of `fleet`.

@@ -65,9 +65,14 @@ async fn halts_reasons_orders_and_groups_have_limits() {
         expires: Timestamp::MAX,
         machine: None,
     };
-    assert!(
-        refusal(&admin, change(SemaphoreAdminOp::Order(order))).await.contains("1 to 50 packages")
-    );
+    let machine = serde_json::from_value(json!({"node": "web-1", "action": "apply"})).unwrap();
+    for order in [FleetOrder { packages: Vec::new(), machine, ..order.clone() }, order] {
+        assert!(
+            refusal(&admin, change(SemaphoreAdminOp::Order(order)))
+                .await
+                .contains("1 to 50 packages")
+        );
+    }
 
     // The group is counted before the request is served, and this one stores nothing.
     let mut resume = params("-", "");
