@@ -39,8 +39,8 @@ pub enum CliError {
     /// The lock store is unreachable or unusable.
     #[error("{}", sanitize_to_one_line(.0))]
     Store(String),
-    /// Writing the command's output failed.
-    #[error("cannot write the output: {0}")]
+    /// Reading the command's input, or writing its output, failed.
+    #[error("input or output failed: {0}")]
     Output(#[from] std::io::Error),
 }
 
