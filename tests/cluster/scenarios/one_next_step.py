@@ -4,6 +4,8 @@ line, and types its step literally. Each time, `status`, `explain` and `doctor` 
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import shlex
 from collections.abc import Callable, Iterator
@@ -11,6 +13,7 @@ from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 
 from lab import monitoring, terminal
+from lab.cases import ONLY
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import PORT, SERVICE_UNIT, START_SERVICE, Repo
@@ -101,10 +104,13 @@ def scenario(lab: Lab) -> None:
         command_is_lost,
         script_hangs,
         security_fix_is_overdue,
+        security_fix_is_quarantined,
         reboot_is_overdue,
+        reboots_never_end,
         reboot_is_missed,
     ]
-    for case in cases:
+    only = os.environ.get(ONLY)
+    for case in (case for case in cases if not only or case.__name__ in only.split(",")):
         lab.say(case.__name__)
         case(admin, admin.node)
         admin.sees_patching_go_on()
@@ -228,18 +234,43 @@ def script_hangs(admin: Administrator, node: Node) -> None:
         admin.sees_patching_go_on()
 
 
-def security_fix_is_overdue(admin: Administrator, node: Node) -> None:
-    window = f'window = [{{ start = "{(datetime.now(UTC).hour + 6) % 24}:00", length = "1h" }}]'
-    lab = admin.lab
-    with admin.setting(f'{window}\nfleet.security_limit = "1s"'), closing(Repo(lab.dir / "security", lab.net, PORT + 1)) as security:
+@contextmanager
+def security_fix(admin: Administrator, version: str) -> Iterator[None]:
+    """Offers it from an archive of its own, and waits for its installation."""
+    lab, node = admin.lab, admin.node
+    with closing(Repo(lab.dir / f"security-{version}", lab.net, PORT + 1)) as security:
         security.release = lab.repo.release | {"Label": "Debian-Security", "Codename": "bookworm-security"}
-        security.files("lab-tool", "3.0", {"/opt/tool": b"fixed"})
+        security.files("lab-tool", version, {"/opt/tool": version.encode()})
         security.publish()
         security.trust(node, "security")
         node.look()
-        admin.follows("Security updates overdue", "rebootctl apply")
-        until("it is updated", lambda: on(node, "3.0", ["lab-tool"]) and node.phase() == "steady", 90, 0.5, node.explain)
+        yield
+        until("it is updated", lambda: on(node, version, ["lab-tool"]) and node.phase() == "steady", 90, 0.5, node.explain)
         node.script("rm /etc/apt/sources.list.d/security.sources")
+
+
+def security_fix_is_overdue(admin: Administrator, _node: Node) -> None:
+    window = f'window = [{{ start = "{(datetime.now(UTC).hour + 6) % 24}:00", length = "1h" }}]'
+    with admin.setting(f'{window}\nfleet.security_limit = "1s"'), security_fix(admin, "3.0"):
+        admin.follows("Security updates overdue", "rebootctl apply")
+
+
+def security_fix_is_quarantined(admin: Administrator, node: Node) -> None:
+    node.rebootctl("quarantine", "add", "lab-tool=4.0", "--reason", "a rumour")
+    with admin.setting('fleet.security_limit = "1s"'), security_fix(admin, "4.0"):
+        admin.follows("quarantined", "rebootctl quarantine lift lab-tool")
+
+
+def reboots_never_end(admin: Administrator, node: Node) -> None:
+    """Automatic reboots are an hour apart, so the test counts the first three."""
+    boot, path = node.boot_id, "/var/lib/lockkeeper/state.json"
+    node.script("systemctl stop lockkeeperd")
+    state = json.loads(node.read(path))
+    state["reboots"]["count"] = 3
+    node.path(path).write_text(json.dumps(state), encoding="utf-8")
+    node.script("touch /run/reboot-required; systemctl start lockkeeperd; rebootctl check")
+    admin.follows("rebooted 3 times", "rebootctl reboot")
+    wait_for_reboot(node, boot)
 
 
 def reboot_is_overdue(admin: Administrator, node: Node) -> None:
