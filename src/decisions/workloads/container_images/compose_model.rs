@@ -39,9 +39,11 @@ pub enum ServiceRole {
     Running,
     /// It exits, and each `up` runs it again.
     OneShot,
-    /// A person has stopped it, or has never started it.
-    #[default]
+    /// It has run, and is not to be started again.
     Stopped,
+    /// It has never been seen to run, so the next check judges it afresh.
+    #[default]
+    Unknown,
 }
 
 /// Returns the digest of a part of the model.
@@ -131,7 +133,7 @@ impl RoleFacts<'_> {
     }
 
     fn last_role(&self, service: &str) -> Option<ServiceRole> {
-        self.last.get(service).map(|last| last.role)
+        self.last.get(service).map(|last| last.role).filter(|role| *role != ServiceRole::Unknown)
     }
 
     /// A profile is active if one of its services runs, and all of them were created.
@@ -158,14 +160,16 @@ impl RoleFacts<'_> {
         let has_run_to_its_end = match self.last_role(name) {
             _ if !own.is_empty() && own.iter().copied().all(has_completed) => true,
             Some(role) => is_job && role == ServiceRole::OneShot,
-            None => is_job && own.is_empty(),
+            None => is_job && own.iter().all(|container| container.status == "exited"),
         };
         let is_wanted = need.is_some() || self.is_in_active_profile(name);
         let is_stopped = own.iter().any(|container| self.stopped_by_hand.contains(&container.name));
         if need == Some(true) || (has_run_to_its_end && is_wanted && !is_stopped) {
             ServiceRole::OneShot
-        } else {
+        } else if is_stopped || self.last_role(name).is_some() {
             ServiceRole::Stopped
+        } else {
+            ServiceRole::Unknown
         }
     }
 }
@@ -204,25 +208,27 @@ mod tests {
             (&job, &none, "", Some(137), Some(Running), Stopped),
             (&job, &none, "", Some(1), Some(OneShot), OneShot),
             (&job, &none, "", None, None, OneShot),
+            (&job, &none, "", None, Some(Unknown), OneShot),
+            (&job, &none, "", Some(1), None, OneShot),
             (&job, &none, "", None, Some(OneShot), OneShot),
             (&job, &none, "", None, Some(Running), Stopped),
             (&job, &none, "", None, Some(Stopped), Stopped),
             (&job, &awaited, "", None, Some(Running), OneShot),
-            (&job, &none, "tools", Some(0), None, Stopped),
-            (&job, &none, "tools", None, None, Stopped),
+            (&job, &none, "tools", Some(0), None, Unknown),
+            (&job, &none, "tools", None, None, Unknown),
             (&job, &json!({"job": {}}), "tools", None, None, OneShot),
             (&json!({"restart": "on-failure:3"}), &none, "", None, None, OneShot),
-            (&json!({"restart": "always"}), &none, "", None, None, Stopped),
+            (&json!({"restart": "always"}), &none, "", None, None, Unknown),
             (
                 &json!({"deploy": {"restart_policy": {"condition": "any"}}}),
                 &none,
                 "",
                 None,
                 None,
-                Stopped,
+                Unknown,
             ),
-            (&json!({"deploy": {"replicas": 0}}), &none, "", None, None, Stopped),
-            (&json!({"ports": [{"target": 80}]}), &none, "", None, None, Stopped),
+            (&json!({"deploy": {"replicas": 0}}), &none, "", None, None, Unknown),
+            (&json!({"ports": [{"target": 80}]}), &none, "", None, None, Unknown),
         ] {
             let services = read_services(
                 &json!({"services": {"job": definition, "web": {"depends_on": needs}}}),
