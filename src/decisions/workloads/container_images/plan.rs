@@ -19,7 +19,7 @@ use super::{
     groups::{ContainerGroup, GroupKind, MachineFacts, Obstacle, describe_kept_image},
     journal::{ContainerUpdateJournal, PulledImage},
     pull::{OutdatedContainer, RecreateDecision},
-    related_services::find_unverified_service_using_image,
+    related_services::{find_service_pulling_image, find_unverified_service_using_image},
 };
 use crate::container::Container;
 
@@ -188,6 +188,21 @@ impl PlanFacts<'_> {
                 let why = format!("{reference} is no longer the image of {}: {step}", first.name);
                 return Some(Obstacle::new(why));
             }
+        }
+        let is_updated =
+            |name: &&str| self.references.get(*name).is_some_and(|own| own.excluded.is_none());
+        let mut own = group
+            .references()
+            .into_iter()
+            .filter(is_updated)
+            .filter(|_| matches!(group.kind, GroupKind::Units(_)));
+        if let Some((unit, image)) = own.find_map(|image| {
+            find_service_pulling_image(self.machine.services, image).zip(Some(image))
+        }) {
+            let why = format!(
+                "{unit} pulls {image}, which defeats a rollback: remove that unit, or its .image file, and name the image itself"
+            );
+            return Some(Obstacle::new(why));
         }
         // Units that run containers are groups themselves, or use the other engine.
         let units = self.machine.record.containers.iter().filter_map(|own| own.unit.as_deref());

@@ -33,6 +33,18 @@ pub(super) fn find_unverified_service_using_image<'a>(
     services.values().find(would_use_new_image).map(|unit| unit.name.as_str())
 }
 
+/// Returns a service whose job is to pull `reference`, like that of an `.image` Quadlet.
+pub(super) fn find_service_pulling_image<'a>(
+    services: &'a Units,
+    reference: &str,
+) -> Option<&'a str> {
+    let pulls = |command: &Vec<String>| {
+        command.iter().take(3).any(|word| word == "pull")
+            && engine_commands::command_uses_container_image(command, reference)
+    };
+    services.values().find(|unit| unit.exec_start.iter().any(pulls)).map(|unit| unit.name.as_str())
+}
+
 /// Returns the active systemd service that runs a Compose project in the foreground.
 /// That service would exit, and might take the project down, if lockkeeper recreated the project's
 /// containers.

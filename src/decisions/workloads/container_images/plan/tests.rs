@@ -231,6 +231,9 @@ fn a_tag_moves_only_with_every_unit_that_would_follow_it() {
     with("/usr/bin/docker run --name b app:1").expect(&["b.service does not remove", follows]);
     with("/usr/bin/docker run --rm --pull=always --name b app:1")
         .expect(&["b.service pulls", follows]);
+    with("/usr/bin/docker run --rm --name b app:1")
+        .with_unit("app-image.service", "active", "/usr/bin/podman image pull app:1")
+        .expect(&["app-image.service pulls app:1", "app-image.service uses the same image"]);
     machine
         .with_unit("nightly.service", "inactive", "/usr/bin/docker run --rm app:1 tidy")
         .expect(&["nightly.service uses the same image"; 2]);
