@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_core::text::shell_quote;
 use lockkeeper_host::{
     state_file::StateFileError,
     trust::{UntrustedFileError, resolve_trusted_program},
@@ -47,9 +48,9 @@ pub enum ComposeError {
     NotInstalled,
     #[error("its name contains unsupported characters")]
     BadName,
-    #[error("{} does not exist; a project without any files needs the label lockkeeper.update=true on each service", .0.display())]
+    #[error("{} does not exist; if it has moved, run `docker compose up -d --force-recreate` there; a project without any files needs the label lockkeeper.update=true on each service", .0.display())]
     Missing(PathBuf),
-    #[error("{why}, and whoever can change its files could become root: read them, then run `rebootctl allow {}`", directory.display())]
+    #[error("{why}, and whoever can change its files could become root: read them, then run `rebootctl allow {}`", shell_quote(&directory.to_string_lossy()))]
     Unapproved { why: String, directory: PathBuf },
     #[error(transparent)]
     Approval(#[from] StateFileError),

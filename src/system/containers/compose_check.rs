@@ -280,11 +280,24 @@ impl<'a> Checker<'a> {
             let orphan = orphan.map(|own| format!("{} is not in them", own.name));
             return Ok(orphan.or_else(|| find_difference_in_hashes(&output, &project, containers)));
         }
-        let arguments =
-            up_arguments(&["--dry-run", "--ansi", "never", "up", "--no-start"], &all, false);
-        let (output, errors) =
-            self.compose.run(&project, &arguments, COMPOSE_QUERY_TIMEOUT).await?;
-        Ok(find_difference_in_dry_run(&format!("{output}\n{errors}"), containers))
+        let dry_run = async |option: &[&str], services| {
+            let start = [&["--dry-run", "--ansi", "never", "up", "--no-start"], option].concat();
+            let (output, errors) = self
+                .compose
+                .run(&project, &up_arguments(&start, services, false), COMPOSE_QUERY_TIMEOUT)
+                .await?;
+            Ok::<_, ComposeError>(find_difference_in_dry_run(
+                &format!("{output}\n{errors}"),
+                containers,
+            ))
+        };
+        match dry_run(&[], &all).await? {
+            // For older versions, a service that was last created without a stopped dependency differs.
+            Some(_) if project.omits_dependencies => {
+                dry_run(&["--no-deps"], &project.started).await
+            }
+            difference => Ok(difference),
+        }
     }
 }
 

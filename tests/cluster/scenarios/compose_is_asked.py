@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from lab.container_host import ROLLED_BACK, Host
 from lab.fleet import Lab
-from lab.stand_ins import inspect
+from lab.stand_ins import CONTAINERD_STORE, inspect
 
 AWAITS_MIGRATION = "depends_on: {migrate: {condition: service_completed_successfully}}"
 MIGRATES = "command: migrate, volumes: ['./data:/data']"
@@ -21,6 +21,7 @@ def scenario(lab: Lab) -> None:
         pull_policy_is_respected,
         compose_runs_as_the_owner,
         root_approves_the_files_of_others,
+        so_it_is_with_containerds_store,
     )
 
 
@@ -33,20 +34,21 @@ def publish(host: Host, version: int, *names: str) -> None:
         host.publish(f"{name}:1", version)
 
 
-def pruned_migration_runs(host: Host) -> None:
-    publish(host, 1, "app", "schema")
-    host.project("shop", {"web": f"app:1, {AWAITS_MIGRATION}", "migrate": f"schema:1, {MIGRATES}"})
-    for version, images in ((2, ["app", "schema"]), (3, ["schema"])):
+def pruned_migration_runs(host: Host, name: str = "shop") -> None:
+    schema, app = f"{name}-schema", f"{host.registry.address}/{name}:1"
+    publish(host, 1, name, schema)
+    host.project(name, {"web": f"{name}:1, {AWAITS_MIGRATION}", "migrate": f"{schema}:1, {MIGRATES}"})
+    for version, images in ((2, [name, schema]), (3, [schema])):
         prune(host)
         publish(host, version, *images)
         host.apply()
-        assert host.node.read("/srv/shop/data/schema") == f"{version}\n"
-        host.expect({"shop-web-1": 2})
+        assert host.node.read(f"/srv/{name}/data/schema") == f"{version}\n", version
+        host.expect({f"{name}-web-1": 2})
     # A prune leaves an image that is in use only one of its tags.
-    host.node.script(f"docker tag {host.registry.address}/app:1 spare; docker rmi {host.registry.address}/app:1")
-    publish(host, 4, "app")
+    host.node.script(f"docker tag {app} spare; docker rmi {app}")
+    publish(host, 4, name)
     host.apply()
-    host.expect({"shop-web-1": 4})
+    host.expect({f"{name}-web-1": 4})
 
 
 def pruned_migration_that_fails_is_rolled_back(host: Host) -> None:
@@ -88,6 +90,7 @@ def stopped_dependency_stays_stopped(host: Host) -> None:
         publish(host, version, "mail")
         host.apply()
         host.expect({"mail-web-1": version})
+        host.node.script("echo '# a note' >> /srv/mail/compose.yml")
         if version == 3:
             prune(host)
     assert list(inspect(host.node)) == ["mail-web-1"]
@@ -135,7 +138,7 @@ def root_approves_the_files_of_others(host: Host) -> None:
         "sed -i 's/env_file/secrets: [key], env_file/' compose.yml; docker compose up --detach >&2; chown -R guest: /home/guest"
     )
     publish(host, 2, "site")
-    assert f"rebootctl allow {folder}" in host.apply(1)
+    assert f"rebootctl allow '{folder}'" in host.apply(1)
     refused = node.run("runuser", "-u", "guest", "--", "rebootctl", "allow", folder, check=False)
     assert refused.returncode and "only root" in refused.stderr, refused
     node.rebootctl("allow", folder)
@@ -154,3 +157,10 @@ def root_approves_the_files_of_others(host: Host) -> None:
     assert "its files have changed since they were approved" in host.apply(1)
     assert "docker compose up -d" in node.rebootctl("allow", folder, check=False).stderr
     assert not inspect(node)["site-web-1"]["HostConfig"]["Privileged"]
+
+
+def so_it_is_with_containerds_store(host: Host) -> None:
+    host.registry.log_in(host.node, **CONTAINERD_STORE)
+    pruned_migration_runs(host, "store")
+    host.roll_back("store")
+    host.expect({"store-web-1": 2})
