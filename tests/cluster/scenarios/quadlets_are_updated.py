@@ -102,9 +102,11 @@ def init_replaces_podmans_timer(host: Host) -> None:
     host.publish("auto:1", 1)
     node.path(OWN_CONFIG).unlink()
     node.script("systemctl unmask podman-auto-update.timer; systemctl enable podman-auto-update.timer")
-    with host.quadlet("auto", "AutoUpdate=registry\n") as state:
+    with host.quadlet("auto", "AutoUpdate=registry\nPull=newer\n") as state:
         assert "--replace-podman-auto-update" in node.rebootctl("init", "--yes", "--window", "any").stdout
-        assert "Disabled podman-auto-update.timer" in node.rebootctl("init", "--replace-podman-auto-update").stdout
+        said = node.rebootctl("init", "--replace-podman-auto-update").stdout
+        assert "Disabled podman-auto-update.timer" in said and "Not updated: container auto (podman): auto.service pulls" in said, said
+        node.script("sed -i /^Pull=/d /etc/containers/systemd/auto.container; systemctl daemon-reload")
         assert node.run("systemctl", "is-enabled", "podman-auto-update.timer", check=False).stdout == "disabled\n"
         host.publish("auto:1", 2)
         node.rebootctl("check", check=False)

@@ -9,6 +9,7 @@ use lockkeeper_config::{
     reboot_times::RebootTimes,
     settings::{Settings, Strategy},
 };
+use lockkeeper_core::glob::matches_any_glob;
 use lockkeeper_core::text::{counted, sanitize_to_one_line};
 use lockkeeper_workloads::outlook::RebootOutlook;
 use serde_json::Value;
@@ -104,10 +105,19 @@ pub(super) fn describe_check(check: &CheckAndStageDoc) -> String {
     text
 }
 
-/// Mentions the running containers if no image is configured to be updated.
+/// Mentions the running containers if no image is configured to be updated, or else those that cannot be.
 pub(super) fn describe_containers(outlook: &RebootOutlook, settings: &Settings) -> Option<String> {
-    let count = outlook.images.len();
-    (count > 0 && settings.containers.update.is_empty()).then(|| {
+    let (count, globs) = (outlook.images.len(), &settings.containers.update);
+    if !globs.is_empty() {
+        let left =
+            outlook.images.iter().filter(|row| !row.updated && matches_any_glob(globs, &row.image));
+        return left
+            .map(|row| {
+                sanitize_to_one_line(&format!("Not updated: {}: {}.", row.name, row.text)) + "\n"
+            })
+            .reduce(|all, line| all + &line);
+    }
+    (count > 0).then(|| {
         format!(
             "Found {}. Containers come back after a reboot, but their images are not \
              updated: set containers.update for that (/usr/share/doc/lockkeeper/docs/container-images.md).\n", counted(count, "running container")
