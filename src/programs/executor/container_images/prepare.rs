@@ -20,7 +20,6 @@ use lockkeeper_workloads::{
 use super::{
     journal::read_image_journal,
     ports::open_published_ports,
-    projects::check_projects,
     survey::{EnginePlans, Survey},
 };
 use crate::{
@@ -40,7 +39,7 @@ pub(super) async fn plan_update(
     };
     let survey = Survey::take(context, &rules).await?;
     for client in containers::connect_active_engines(&context.systemd).await? {
-        check_projects(&survey, &client, Some(&wanted.name)).await?;
+        survey.check_projects(&client, Some(&wanted.name)).await?;
         let found = survey.plan(&client).await?;
         let Some(plan) = found.plans.iter().find(|plan| plan.group.name() == wanted.name) else {
             continue;
@@ -169,7 +168,7 @@ async fn describe_confirmed_update(
     survey.mending.extend(change.items.iter().flat_map(|item| item.restarts.clone()));
     for client in containers::connect_active_engines(&context.systemd).await? {
         if has_retag_lock {
-            check_projects(&survey, &client, Some(&change.name)).await?;
+            survey.check_projects(&client, Some(&change.name)).await?;
         }
         let found = survey.plan(&client).await?;
         let Some(GroupPlan { group, .. }) =

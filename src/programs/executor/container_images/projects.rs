@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use lockkeeper_containers::{
     self as containers, EngineClient, compose::Compose, compose_approval::Approvals,
 };
-use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::restore_policies::restore_policy_from_labels;
 use lockkeeper_workloads::{
     container::{Container, ContainerEngine, PullRule},
@@ -15,10 +15,7 @@ use lockkeeper_workloads::{
     },
 };
 
-use super::{
-    journal::{edit_image_journal, read_image_journal},
-    survey::Survey,
-};
+use super::journal::{edit_image_journal, read_image_journal};
 use crate::{
     context::ExecutorContext,
     error::{AnyError, WorkloadError},
@@ -42,36 +39,21 @@ pub(super) async fn list_containers(
     Ok(all)
 }
 
-/// Has Compose compare the projects with their files: all, or `only` the one whose updates have this name.
-/// A tag that is being pulled would count as a difference, so this needs the retag lock.
-pub(super) async fn check_projects(
-    survey: &Survey<'_>,
+/// Has Compose compare the project `name` with its files, and stores the result.
+pub(super) async fn check_project(
+    context: &ExecutorContext,
     client: &EngineClient,
-    only: Option<&str>,
+    name: &str,
+    containers: &[Container],
 ) -> Result<(), WorkloadError> {
-    let context = survey.context;
-    if context.user_images.is_some() {
-        return Ok(());
-    }
-    let is_named = |own: &Container| matches_any_glob(&survey.rules.containers.update, &own.image);
-    for group in survey.existing_groups(client).await? {
-        let GroupKind::Project(name) = &group.kind else { continue };
-        if group.obstacle.is_some()
-            || only.is_some_and(|only| only != group.name())
-            || !group.containers.iter().any(is_named)
-        {
-            continue;
-        }
-        let last_passed =
-            read_image_journal(context)?.projects.remove(name).and_then(|last| last.last_passed);
-        let last = last_passed.clone().unwrap_or_default();
-        let checks = match compose(context, client).check_project(&group.containers, &last).await {
-            Ok(check) => ProjectChecks { last_passed: Some(check), problem: None },
-            Err(error) => ProjectChecks { last_passed, problem: Some(format_error_chain(&error)) },
-        };
-        edit_image_journal(context, |journal| journal.projects.insert(name.clone(), checks))?;
-    }
-    Ok(())
+    let last_passed =
+        read_image_journal(context)?.projects.remove(name).and_then(|last| last.last_passed);
+    let last = last_passed.clone().unwrap_or_default();
+    let checks = match compose(context, client).check_project(containers, &last).await {
+        Ok(check) => ProjectChecks { last_passed: Some(check), problem: None },
+        Err(error) => ProjectChecks { last_passed, problem: Some(format_error_chain(&error)) },
+    };
+    edit_image_journal(context, |journal| drop(journal.projects.insert(name.to_owned(), checks)))
 }
 
 /// Adds to a project what its last check knows: its pruned services, and which images are pulled.

@@ -27,7 +27,6 @@ use tracing::{info, warn};
 use super::{
     clean_up::remove_unused_images,
     journal::{edit_image_journal, read_image_journal},
-    projects::check_projects,
     registry::{find_current_image, note_manifest, note_newer_tags},
     retag::{
         HELD_IMAGE, PENDING_RETAG_SCHEMA_VERSION, PULLED_IMAGES_REPOSITORY, PendingRetag,
@@ -52,7 +51,7 @@ pub async fn pull_container_images(
     restore_tag_of_interrupted_pull(context, &clients).await?;
     let (survey, began) = (Survey::take(context, rules).await?, clock::wall_clock_now());
     for client in &clients {
-        check_projects(&survey, client, None).await?;
+        survey.check_projects(client, None).await?;
         restore_pruned_images(&survey, client).await?;
         let pulls = pull_images_of_engine(&survey, client, began).await?;
         let EnginePlans { plans, references } = survey.plan(client).await?;

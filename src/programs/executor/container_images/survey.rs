@@ -25,7 +25,7 @@ use lockkeeper_workloads::{
 
 use super::{
     journal::read_image_journal,
-    projects::{complete_project, list_containers},
+    projects::{check_project, complete_project, list_containers},
     retag::allowed_container_images,
 };
 use crate::{
@@ -122,7 +122,7 @@ impl<'a> Survey<'a> {
         Ok(groups)
     }
 
-    pub async fn existing_groups(
+    async fn existing_groups(
         &self,
         client: &EngineClient,
     ) -> Result<Vec<ContainerGroup>, WorkloadError> {
@@ -143,6 +143,29 @@ impl<'a> Survey<'a> {
             });
         }
         Ok(group_containers(&all, &self.machine()))
+    }
+
+    /// Checks the projects that have an image to update: all, or `only` the one whose updates have this name.
+    /// A tag that is being pulled would count as a difference, so this needs the retag lock.
+    pub async fn check_projects(
+        &self,
+        client: &EngineClient,
+        only: Option<&str>,
+    ) -> Result<(), WorkloadError> {
+        let groups = self.existing_groups(client).await?;
+        let mut named = spellings(&groups);
+        named.retain(|name| matches_any_glob(&self.rules.containers.update, name));
+        for group in &groups {
+            if let GroupKind::Project(name) = &group.kind
+                && self.context.user_images.is_none()
+                && group.obstacle.is_none()
+                && only.is_none_or(|only| only == group.name())
+                && named.iter().any(|name| group.users_of(name).next().is_some())
+            {
+                check_project(self.context, client, name, &group.containers).await?;
+            }
+        }
+        Ok(())
     }
 
     /// For a project, the result of its last check counts.
