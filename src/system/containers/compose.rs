@@ -14,7 +14,7 @@ use lockkeeper_host::{
 };
 use lockkeeper_systemd::{
     oneshot::OneshotError,
-    scripts::{self, ScriptFailure, ScriptSpec},
+    scripts::{self, ScriptFailure, ScriptResult, ScriptSpec},
 };
 use lockkeeper_workloads::container_images::compose::{
     ComposeProject, ComposeStyle, name_before_interrupted_recreation,
@@ -102,7 +102,9 @@ impl Compose<'_> {
         limit: Duration,
     ) -> Result<String, ComposeError> {
         // This gets no options, because Compose would read the files that they name.
-        Ok(self.run_program(project, &["version", "--short"], limit).await?.0.trim().to_owned())
+        Ok(output_if_successful(self.run_program(project, &["version", "--short"], limit).await?)?
+            .trim()
+            .to_owned())
     }
 
     /// Brings the project's containers to the images that their references point to now, as `up -d`
@@ -117,8 +119,14 @@ impl Compose<'_> {
         let up = async |mode, services: &BTreeMap<String, usize>| {
             let mut start = vec!["up", mode];
             start.extend(project.omits_dependencies.then_some("--no-deps"));
-            self.run(project, &up_arguments(&start, services, is_compose_1), COMPOSE_UP_TIMEOUT)
-                .await
+            output_if_successful(
+                self.run(
+                    project,
+                    &up_arguments(&start, services, is_compose_1),
+                    COMPOSE_UP_TIMEOUT,
+                )
+                .await?,
+            )
         };
         up("--detach", &project.started).await?;
         if !project.stopped.is_empty() {
@@ -154,16 +162,16 @@ impl Compose<'_> {
         project: &ComposeProject,
         subcommand: &[impl AsRef<str>],
     ) -> Result<String, ComposeError> {
-        Ok(self.run(project, subcommand, COMPOSE_QUERY_TIMEOUT).await?.0)
+        output_if_successful(self.run(project, subcommand, COMPOSE_QUERY_TIMEOUT).await?)
     }
 
-    /// Returns the standard output and the standard error.
+    /// Returns how Compose has ended, with its standard error, and its standard output.
     pub(super) async fn run(
         &self,
         project: &ComposeProject,
         subcommand: &[impl AsRef<str>],
         limit: Duration,
-    ) -> Result<(String, String), ComposeError> {
+    ) -> Result<(ScriptResult, String), ComposeError> {
         let ComposeProject { name, source, caller, .. } = project;
         let option = |name: &str, path: &PathBuf| format!("--{name}={}", path.display());
         let mut options =
@@ -183,7 +191,7 @@ impl Compose<'_> {
         project: &ComposeProject,
         arguments: &[&str],
         limit: Duration,
-    ) -> Result<(String, String), ComposeError> {
+    ) -> Result<(ScriptResult, String), ComposeError> {
         let ComposeProject { name, source, caller, .. } = project;
         if !is_plain_name(name) {
             return Err(ComposeError::BadName);
@@ -207,11 +215,12 @@ impl Compose<'_> {
             input: &[],
             limit,
         };
-        let (ended, output) = scripts::run_script_as(self.bus, &spec, uid).await?;
-        ended
-            .failure()
-            .map_or(Ok((output, ended.output)), |failure| Err(ComposeError::Failed(failure)))
+        Ok(scripts::run_script_as(self.bus, &spec, uid).await?)
     }
+}
+
+fn output_if_successful((ended, output): (ScriptResult, String)) -> Result<String, ComposeError> {
+    ended.failure().map_or(Ok(output), |failure| Err(ComposeError::Failed(failure)))
 }
 
 pub(super) fn up_arguments(

@@ -282,14 +282,18 @@ impl<'a> Checker<'a> {
         }
         let dry_run = async |option: &[&str], services| {
             let start = [&["--dry-run", "--ansi", "never", "up", "--no-start"], option].concat();
-            let (output, errors) = self
+            let (ended, output) = self
                 .compose
                 .run(&project, &up_arguments(&start, services, false), COMPOSE_QUERY_TIMEOUT)
                 .await?;
-            Ok::<_, ComposeError>(find_difference_in_dry_run(
-                &format!("{output}\n{errors}"),
-                containers,
-            ))
+            let output = format!("{output}\n{}", ended.output);
+            match ended.failure() {
+                // It may fail at the container that it only pretends to recreate, as when it copies a secret in.
+                Some(failure) if find_difference_in_dry_run(&output, &[]).is_none() => {
+                    Err(ComposeError::Failed(failure))
+                }
+                _ => Ok(find_difference_in_dry_run(&output, containers)),
+            }
         };
         match dry_run(&[], &all).await? {
             // For older versions, a service that was last created without a stopped dependency differs.
