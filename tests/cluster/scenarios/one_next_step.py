@@ -200,7 +200,8 @@ def package_is_half_configured(admin: Administrator, node: Node) -> None:
     node.script("apt-get -q update; apt-get -qy install lab-tool || true")
     node.script("touch --date='1 hour ago' /var/lib/dpkg/status /var/lib/dpkg/updates")
     node.rebootctl("check", check=False)
-    admin.follows("lab-tool", "dpkg --configure -a", repair="touch /etc/lab-licence")
+    # lockkeeper's own attempt may still hold dpkg's lock.
+    admin.follows("lab-tool", "dpkg --configure -a", repair="rebootctl wait || true; touch /etc/lab-licence")
     node.look()
 
 
