@@ -50,7 +50,10 @@ pub enum ComposeError {
     BadName,
     #[error("{} does not exist; if it has moved, run `docker compose up -d --force-recreate` there; a project without any files needs the label lockkeeper.update=true on each service", .0.display())]
     Missing(PathBuf),
-    #[error("{why}, and whoever can change its files could become root: read them, then run `rebootctl allow {}`", shell_quote(&directory.to_string_lossy()))]
+    #[error(
+        "{why}, and whoever can change its files could become root: read them, then run `rebootctl allow {}`",
+        quote_path(directory)
+    )]
     Unapproved { why: String, directory: PathBuf },
     #[error(transparent)]
     Approval(#[from] StateFileError),
@@ -233,6 +236,12 @@ pub(super) fn up_arguments(
     let options = start.iter().copied().chain(pull).chain(["--no-build"]).map(str::to_owned);
     let scales = services.iter().map(|(service, count)| format!("--scale={service}={count}"));
     options.chain(scales).chain(services.keys().cloned()).collect()
+}
+
+/// Leaves an ordinary path bare, because only then does its command become an incident's next step.
+fn quote_path(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    if is_plain_name(&path.replace('/', "")) { path.into_owned() } else { shell_quote(&path) }
 }
 
 pub(super) fn is_plain_name(word: &str) -> bool {

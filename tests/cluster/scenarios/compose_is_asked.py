@@ -138,7 +138,8 @@ def root_approves_the_files_of_others(host: Host) -> None:
         "sed -i 's/env_file/secrets: [key], env_file/' compose.yml; docker compose up --detach >&2; chown -R guest: /home/guest"
     )
     publish(host, 2, "site")
-    assert f"rebootctl allow '{folder}'" in host.apply(1)
+    host.apply(1)
+    assert host.says("status", "--brief").strip().endswith(f"rebootctl allow {folder}"), host.says("status", "--brief")
     refused = node.run("runuser", "-u", "guest", "--", "rebootctl", "allow", folder, check=False)
     assert refused.returncode and "only root" in refused.stderr, refused
     node.rebootctl("allow", folder)
