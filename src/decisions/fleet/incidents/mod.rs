@@ -92,8 +92,10 @@ fn find_cause(
         record.groups().iter().any(|group| incident.halted_groups.contains(&group.as_str()))
     };
     let has_only_quarantined_fixes = |incident: &Incident<'_>| {
-        let is_cause =
-            |entry: &QuarantineEntry| record.waits_for(entry) && entry.security_fixes().is_some();
+        // An administrator's entry does not know whether its versions are fixes.
+        let is_cause = |entry: &QuarantineEntry| {
+            record.waits_for(entry) && (entry.security_fixes().is_some() || entry.node.is_none())
+        };
         incident.entry.is_some_and(is_cause)
             && record.report().is_some_and(|report| report.staged.security == 0)
     };

@@ -198,6 +198,15 @@ fn a_quarantine_needs_nobody_unless_a_repair_or_a_fix_is_overdue() {
         add_machine(&mut fleet, "a", edit);
         assert!(matches!(&told(&fleet)[..], [one] if one.ends_with(step)), "{:?}", told(&fleet));
     }
+    let mut by_hand = Fleet::default();
+    add_machine(&mut by_hand, "a", overdue);
+    by_hand.quarantine.entries.push(nginx_entry());
+    by_hand.quarantine.entries[0].node = None;
+    assert!(
+        matches!(&told(&by_hand)[..], [one] if one.ends_with("lift nginx")),
+        "{:?}",
+        told(&by_hand)
+    );
 }
 
 #[test]
