@@ -12,10 +12,10 @@ use lockkeeper_workloads::{
     container::Container,
     container_images::{
         compose::{
-            ComposeCaller, ComposeProject, ProjectCheck, ServicesByProfile,
-            find_difference_in_dry_run, find_difference_in_hashes,
+            ComposeCaller, ComposeProject, ProjectCheck, find_difference_in_dry_run,
+            find_difference_in_hashes,
         },
-        compose_model::{RoleFacts, digest_model, read_services},
+        compose_model::{RoleFacts, ServicesByProfile, digest_model, read_services},
     },
 };
 use serde_json::Value;

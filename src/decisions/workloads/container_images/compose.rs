@@ -8,11 +8,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::compose_model::{ServiceModels, ServiceRole};
-use crate::container::{ComposeLabels, ComposeSource, Container, RestartPolicy};
-
-/// The services of each profile. The name of the default profile is empty.
-pub type ServicesByProfile = BTreeMap<String, BTreeSet<String>>;
+use super::compose_model::{
+    ServiceModels, ServiceRole, ServicesByProfile, containers_of, has_completed, service_of,
+};
+use crate::container::{ComposeLabels, ComposeSource, Container};
 
 /// The arguments with which Compose recreates a project as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,22 +86,6 @@ pub struct ProjectCheck {
     pub model: String,
     pub version: String,
     pub services: ServiceModels,
-}
-
-fn service_of(container: &Container) -> &str {
-    container.compose.as_ref().map_or("", |labels| &labels.service)
-}
-
-pub(super) fn containers_of<'a>(
-    all: &'a [Container],
-    service: &'a str,
-) -> impl Iterator<Item = &'a Container> {
-    all.iter().filter(move |container| service_of(container) == service)
-}
-
-pub(super) fn has_completed(container: &Container) -> bool {
-    (container.status.as_str(), container.exit_code) == ("exited", 0)
-        && matches!(container.policy, RestartPolicy::No | RestartPolicy::OnFailure)
 }
 
 /// Returns Compose's hash of the configuration of each service.

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::compose::{ServicesByProfile, containers_of, has_completed};
-use crate::container::{Container, PullRule};
+use crate::container::{Container, PullRule, RestartPolicy};
+
+/// The services of each profile. The name of the default profile is empty.
+pub type ServicesByProfile = BTreeMap<String, BTreeSet<String>>;
 
 /// The services of a project, by their names.
 pub type ServiceModels = BTreeMap<String, ServiceModel>;
@@ -100,6 +102,22 @@ fn read_service(service: &Value) -> ServiceModel {
             && !matches!(restart, Some("always" | "any" | "unless-stopped")),
         ..ServiceModel::default()
     }
+}
+
+pub(super) fn service_of(container: &Container) -> &str {
+    container.compose.as_ref().map_or("", |labels| &labels.service)
+}
+
+pub(super) fn containers_of<'a>(
+    all: &'a [Container],
+    service: &'a str,
+) -> impl Iterator<Item = &'a Container> {
+    all.iter().filter(move |container| service_of(container) == service)
+}
+
+pub(super) fn has_completed(container: &Container) -> bool {
+    (container.status.as_str(), container.exit_code) == ("exited", 0)
+        && matches!(container.policy, RestartPolicy::No | RestartPolicy::OnFailure)
 }
 
 /// What is known of a project, besides its model.
