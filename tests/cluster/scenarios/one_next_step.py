@@ -264,6 +264,9 @@ def security_fix_is_quarantined(admin: Administrator, node: Node) -> None:
 
 def reboots_never_end(admin: Administrator, node: Node) -> None:
     """Automatic reboots are an hour apart, so the test counts the first three."""
+    boot = node.boot_id
+    node.rebootctl("reboot", "--now")
+    wait_for_reboot(node, boot)
     boot, path = node.boot_id, "/var/lib/lockkeeper/state.json"
     node.script("systemctl stop lockkeeperd")
     state = json.loads(node.read(path))
