@@ -12,6 +12,7 @@ use lockkeeper_workloads::{
     container_images::{
         compose::ProjectChecks,
         groups::{ContainerGroup, GroupKind},
+        journal::ContainerUpdateJournal,
     },
 };
 
@@ -58,14 +59,13 @@ pub(super) async fn check_project(
 
 /// Adds to a project what its last check knows: its pruned services, and which images are pulled.
 pub(super) async fn complete_project(
-    context: &ExecutorContext,
+    journal: &ContainerUpdateJournal,
     client: &EngineClient,
     group: &mut ContainerGroup,
 ) -> Result<(), WorkloadError> {
     let (GroupKind::Project(name), ContainerEngine::Docker) = (&group.kind, group.engine) else {
         return Ok(());
     };
-    let journal = read_image_journal(context)?;
     let Some(check) = journal.projects.get(name).and_then(|own| own.last_passed.as_ref()) else {
         return Ok(());
     };

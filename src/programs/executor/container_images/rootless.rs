@@ -164,7 +164,7 @@ impl<'a> UserImages<'a> {
         };
         let needs_record =
             matches!(task, ImageTask::Install | ImageTask::Judge { .. } | ImageTask::Undo);
-        let record = load_workload_record(context)?.filter(|_| needs_record);
+        let record = if needs_record { load_workload_record(context)? } else { None };
         let record = record.and_then(|mut all| {
             Some(WorkloadRecord { taken: all.taken, ..all.users.remove(user)? })
         });

@@ -116,8 +116,9 @@ impl<'a> Survey<'a> {
         client: &EngineClient,
     ) -> Result<Vec<ContainerGroup>, WorkloadError> {
         let mut groups = self.existing_groups(client).await?;
+        let journal = read_image_journal(self.context)?;
         for group in &mut groups {
-            complete_project(self.context, client, group).await?;
+            complete_project(&journal, client, group).await?;
         }
         Ok(groups)
     }
