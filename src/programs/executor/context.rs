@@ -83,7 +83,7 @@ pub struct ExecutorContext {
     /// The machine's cluster managers, as passed to a per-user helper process. `None` in the root
     /// process, which queries systemd instead.
     pub managers: Option<ClusterManagers>,
-    /// What takes the place of the configuration and the rules for images, in a per-user helper process.
+    /// In a per-user helper process, these replace the configuration and the rules for images.
     pub(crate) user_images: Option<UserImageRules>,
     /// The root directory under which configuration files are looked up.
     pub config_root: PathBuf,

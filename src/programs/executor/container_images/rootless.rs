@@ -38,7 +38,7 @@ use tracing::warn;
 use super::{
     journal::{edit_image_journal, read_image_journal},
     retag::allowed_container_images,
-    rootless_protocol::{Found, ImageRequest, ImageTask, UserImageRules},
+    rootless_protocol::{FoundImages, ImageRequest, ImageTask, UserImageRules},
     update::{restore_other_workloads, run_hooks},
 };
 use crate::{
@@ -125,7 +125,7 @@ pub(crate) async fn describe_upkeep(
     for LingeringUser { name: user, .. } in &running_users(context).await? {
         // The list of workloads reports a helper that fails.
         let own: Vec<ImageUpkeep> = UserImages { context, user }
-            .ask(ImageTask::DescribeUpkeep, None)
+            .run_helper_task(ImageTask::DescribeUpkeep, None)
             .await
             .unwrap_or_default();
         rows.extend(own.into_iter().map(|row| ImageUpkeep {
@@ -144,7 +144,7 @@ impl<'a> UserImages<'a> {
         change.name.split_once(": ").map(|(user, _)| Self { context, user })
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn run_helper_task<T: DeserializeOwned>(
         &self,
         task: ImageTask,
         change: Option<&Change>,
@@ -183,7 +183,8 @@ impl<'a> UserImages<'a> {
     }
 
     async fn find(&self, pulls: bool) -> Result<(Vec<Admission>, ImagePullReport), AnyError> {
-        let Found { offers, report } = self.ask(ImageTask::Find { pulls }, None).await?;
+        let FoundImages { offers, report } =
+            self.run_helper_task(ImageTask::Find { pulls }, None).await?;
         let settings = self.context.image_settings().ok_or("the configuration cannot be read")?;
         let rules = rules::load(
             self.context,
@@ -265,7 +266,7 @@ impl<'a> UserImages<'a> {
             }
         };
         self.store_step(&record, &change, Some(UpdateStep::Installing))?;
-        Ok(match self.ask(ImageTask::Install, Some(&change)).await {
+        Ok(match self.run_helper_task(ImageTask::Install, Some(&change)).await {
             Ok(InstallReport::Applied) => {
                 self.store_step(&record, &change, Some(UpdateStep::Installed))?;
                 InstallReport::Applied
@@ -285,7 +286,7 @@ impl<'a> UserImages<'a> {
     pub async fn judge(&self, change: &Change, report: &mut HealthReport, has_failed: bool) {
         // The check of the user's workloads reports a helper that fails.
         let own: HealthReport =
-            self.ask(ImageTask::Judge { has_failed }, None).await.unwrap_or_default();
+            self.run_helper_task(ImageTask::Judge { has_failed }, None).await.unwrap_or_default();
         let missing = sanitize_user_messages(self.user, own.missing);
         report.failing.retain(|text| missing.iter().all(|name| !text.starts_with(name)));
         let failing =
@@ -315,7 +316,7 @@ impl<'a> UserImages<'a> {
         }
         mark_record_as_refreshed(self.context)?;
         self.store_step(&record, change, Some(UpdateStep::RollingBack))?;
-        Ok(match self.ask(ImageTask::Undo, Some(change)).await {
+        Ok(match self.run_helper_task(ImageTask::Undo, Some(change)).await {
             Ok(RollbackReport::Undone) => {
                 self.store_step(&record, change, Some(UpdateStep::RolledBack))?;
                 RollbackReport::Undone
@@ -342,7 +343,7 @@ impl<'a> UserImages<'a> {
 
     /// Ends the cycle's update, and returns whether it is installed.
     pub async fn confirm(&self) -> Result<bool, WorkloadError> {
-        if let Err(error) = self.ask::<bool>(ImageTask::Confirm, None).await {
+        if let Err(error) = self.run_helper_task::<bool>(ImageTask::Confirm, None).await {
             warn!("cannot clean up after the update: {}", self.explain(&error));
         }
         edit_image_journal(self.context, |journal| {
@@ -352,7 +353,8 @@ impl<'a> UserImages<'a> {
 
     /// Returns the units that have failed since `change`. A user may have caused that, so a person decides.
     pub async fn find_crashes(&self, change: &Change) -> Failures {
-        let units = self.ask(ImageTask::FindCrashes, Some(change)).await.unwrap_or_default();
+        let units =
+            self.run_helper_task(ImageTask::FindCrashes, Some(change)).await.unwrap_or_default();
         let names = sanitize_user_messages(self.user, units)
             .into_iter()
             .filter(|name| change.item_restarting(name).is_some());

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     clean_up, health, pull, retag,
-    rootless_protocol::{Found, ImageRequest, ImageTask},
+    rootless_protocol::{FoundImages, ImageRequest, ImageTask},
     survey, update,
 };
 use crate::{
@@ -59,8 +59,8 @@ async fn find(
     context: &ExecutorContext,
     settings: &UpdateSettings,
     pulls: bool,
-) -> Result<Found, WorkloadError> {
-    let (mut found, mut admissions) = (Found::default(), Vec::new());
+) -> Result<FoundImages, WorkloadError> {
+    let (mut found, mut admissions) = (FoundImages::default(), Vec::new());
     if pulls {
         admissions = pull::pull_container_images(context, settings, &mut found.report).await?;
     } else {

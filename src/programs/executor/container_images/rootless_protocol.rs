@@ -1,4 +1,4 @@
-//! What root and a per-user helper exchange about the user's container images.
+//! The requests and responses that root and a per-user helper exchange about the user's container images.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules::UpdateSettings;
 
-/// What root has decided about images.
+/// Root's settings and decisions for a user's images.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UserImageRules {
     /// `containers.pull` and `containers.update`.
@@ -22,14 +22,14 @@ pub(crate) struct UserImageRules {
     pub allowed: ImagePinPolicy,
     /// The change that the task is about, without the user's name.
     pub change: Option<Change>,
-    /// What has been put before [`Self::admit`].
+    /// The offers that [`Self::admit`] has received.
     #[serde(skip)]
     pub offers: Mutex<Vec<Offer>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ImageTask {
-    /// Answered with [`Found`].
+    /// Answered with [`FoundImages`].
     Find {
         pulls: bool,
     },
@@ -53,7 +53,7 @@ pub(crate) struct ImageRequest {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Found {
+pub(super) struct FoundImages {
     /// Each with why it cannot be installed, if it cannot.
     pub offers: Vec<(Offer, Option<String>)>,
     pub report: ImagePullReport,
