@@ -1,8 +1,7 @@
-//! Digests a project's files, and checks who can change them. Whoever can do that controls Docker, and so
-//! has root's rights.
+//! Digests a project's files, and checks who can change them. Such a user controls Docker, and so has
+//! root's rights.
 //!
-//! Compose does not tell which further files it has read. So every word that could name one counts: that
-//! needs no knowledge of the format, and a word too many only asks for an approval.
+//! Compose does not tell which further files it has read, so this follows the keys that name them.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -19,7 +18,10 @@ use lockkeeper_host::{
 };
 use lockkeeper_workloads::container::ComposeSource;
 use rustix::fs::OFlags;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+
+use super::yaml;
 
 /// Ends a cycle of includes through symbolic links.
 const MAX_PROJECT_FILES: usize = 1000;
@@ -32,6 +34,9 @@ pub(super) struct ProjectFiles {
     /// Why a user without Docker may be able to change them.
     pub doubt: Option<String>,
 }
+
+/// A file to check. A Compose file has the directory to which its paths are relative.
+type ProjectFile = (PathBuf, Option<PathBuf>);
 
 pub(super) fn may_use_docker(user: &UnixCredentials) -> bool {
     user.uid == 0 || user.may_write(Path::new("/run/docker.sock"))
@@ -49,12 +54,12 @@ impl ProjectFiles {
     ) -> Self {
         let (mut digest, mut doubt, mut seen) = (Sha256::new(), None, BTreeSet::new());
         let dot_env = source.directory.join(".env");
-        // Each Compose file has the directory to which its paths are relative.
+
         let variables = source.env_files.iter().chain([&dot_env]).map(|file| (file.clone(), None));
         let files = source.files.iter().map(|file| (file.clone(), Some(source.directory.clone())));
-        let mut rest: VecDeque<(PathBuf, Option<PathBuf>)> = variables.chain(files).collect();
+        let mut rest: VecDeque<ProjectFile> = variables.chain(files).collect();
         while let Some((path, base)) = rest.pop_front() {
-            if !seen.insert(path.clone()) {
+            if !seen.insert((path.clone(), base.clone())) {
                 continue;
             }
             if seen.len() > MAX_PROJECT_FILES {
@@ -71,22 +76,13 @@ impl ProjectFiles {
                     ) => {}
                 Err(error) => _ = doubt.get_or_insert(error.to_string()),
             }
-            let content = read_regular_file(&root.join(path.strip_prefix("/").unwrap_or(&path)));
+            let content = read_regular_file(&under_root(root, &path));
             digest.update(path.as_os_str().as_encoded_bytes());
             digest.update(Sha256::digest(&content));
             let Some(base) = base else { continue };
-            for (word, is_compose_file) in find_file_names(&String::from_utf8_lossy(&content)) {
-                let file = base.join(word);
-                if !is_compose_file {
-                    rest.push_back((file, None));
-                } else if word.contains(['$', '~', '}']) {
-                    doubt.get_or_insert(format!("lockkeeper cannot tell who can write {word}"));
-                } else if let Some(directory) = file.parent() {
-                    rest.extend([
-                        (directory.join(".env"), None),
-                        (file.clone(), Some(directory.into())),
-                    ]);
-                }
+            match find_references(root, &base, &String::from_utf8_lossy(&content)) {
+                Ok(files) => rest.extend(files),
+                Err(why) => _ = doubt.get_or_insert(format!("{} {why}", path.display())),
             }
         }
         Self { digest: encode_hex(&digest.finalize()), doubt }
@@ -112,25 +108,58 @@ fn read_regular_file(path: &Path) -> Vec<u8> {
     content
 }
 
-/// Returns the words of a Compose file that may name a file of variables, or, with `true`, another
-/// Compose file. A word with a colon is a mount or a key.
-fn find_file_names(text: &str) -> Vec<(&str, bool)> {
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let words =
-        lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || "\"',[]".contains(c)));
-    let words: Vec<_> =
-        words.map(|word| word.trim_start_matches('{').trim_end_matches('}')).collect();
-    let refers =
-        words.iter().any(|word| matches!(word.trim_end_matches(':'), "include" | "extends"));
-    let classify = |word| {
-        let path = Path::new(word);
-        let (name, extension) = (path.file_name()?.to_str()?, path.extension().unwrap_or_default());
-        let is_compose_file = refers && (extension == "yml" || extension == "yaml");
-        let is_mount = str::contains(word, ':') && !str::contains(word, ":-");
-        let is_named_so = is_compose_file || extension == "env" || name.starts_with(".env");
-        (is_named_so && !is_mount).then_some((word, is_compose_file))
+fn under_root(root: &Path, path: &Path) -> PathBuf {
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+/// Returns the files that the Compose file `text` names relative to `base`, or why they are not known.
+fn find_references(root: &Path, base: &Path, text: &str) -> Result<Vec<ProjectFile>, String> {
+    let documents = match yaml::read_documents(text) {
+        Ok(documents) => documents,
+        Err(why) if text.contains("include") || text.contains("extends") => {
+            return Err(format!("may include other files, and cannot be read ({why})"));
+        }
+        // Compose either reports the mistake, or accepts more than our library does.
+        Err(_) => Vec::new(),
     };
-    words.into_iter().filter_map(classify).collect()
+    // A URL, or a path with a variable, names nothing here.
+    let existing = |name: &str| {
+        Some(base.join(name))
+            .filter(|path| under_root(root, path).exists())
+            .ok_or_else(|| format!("refers to {name}, which lockkeeper cannot find"))
+    };
+    let mut found = Vec::new();
+    for document in &documents {
+        let services = document["services"].as_object().into_iter().flat_map(|all| all.values());
+        // These only change their service, which the comparison with its containers notices.
+        let variables = services.clone().flat_map(|own| [&own["env_file"], &own["label_file"]]);
+        found.extend(variables.flat_map(paths).map(|name| (base.join(name), None)));
+        let extended = services.map(|own| &own["extends"]["file"]);
+        for reference in items(&document["include"]).iter().chain(extended) {
+            let mut directory =
+                reference["project_directory"].as_str().map(existing).transpose()?;
+            for name in paths(&reference["env_file"]) {
+                found.push((existing(name)?, None));
+            }
+            for name in paths(reference) {
+                let file = existing(name)?;
+                let own = directory.get_or_insert_with(|| file.parent().unwrap_or(base).into());
+                found.extend([(own.join(".env"), None), (file, Some(own.clone()))]);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Compose takes a single value wherever it takes a list.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// Returns the paths in `value`: strings, or mappings with `path`.
+fn paths(value: &Value) -> Vec<&str> {
+    let all = items(value).iter().flat_map(|item| items(item.get("path").unwrap_or(item)));
+    all.filter_map(Value::as_str).collect()
 }
 
 #[cfg(test)]
@@ -139,18 +168,23 @@ mod tests {
 
     use super::*;
 
-    const FILES: [(&str, &str); 8] = [
+    const FILES: [(&str, &str); 12] = [
         (
             "compose.yml",
-            "include: [{path: [a/one.yml]}]\nx-app: &app {env_file: [{path: app.env}]}\nservices:\n  web: {<<: *app, ports: !reset []}\n",
+            "include: [{path: [a/one.yml]}, {path: a/two words, project_directory: c, env_file: vars}]\n\
+             x-app: &app {env_file: [{path: app.env}]}\nservices:\n  web: {<<: [*app], ports: !reset []}\n",
         ),
         (".env", ""),
         ("app.env", ""),
+        ("vars", ""),
         ("a/one.yml", "services:\n  db:\n    extends: {file: ../b/base.yml, service: db}\n"),
+        ("a/two words", "services:\n  cache: {label_file: labels, extends: db}\n"),
         ("a/.env", ""),
         ("b/base.yml", "services:\n  db: {env_file: db.env, volumes: ['./mounted.env:/x.env']}\n"),
         ("b/db.env", ""),
         ("b/mounted.env", ""),
+        ("c/.env", ""),
+        ("c/labels", ""),
     ];
 
     fn project() -> (tempfile::TempDir, ComposeSource) {
@@ -186,8 +220,14 @@ mod tests {
         for (text, is_doubted) in [
             ("services: {web: {env_file: '${STAGE}.env'}}", false),
             ("services: {web: {command: '--config $DIR/web.yml'}}", false),
-            ("# include: [$STAGE.yml]\nservices: [", false),
-            ("include: [compose.yml, missing.yml]", false),
+            ("services: [", false),
+            ("include: [compose.yml]", false),
+            ("include: [", true),
+            ("include: [missing.yml]", true),
+            ("include: ['oci://example.com/app']", true),
+            ("include: [github.com/example/app]", true),
+            ("include: [{path: a/one.yml, project_directory: $DIR}]", true),
+            ("include: [{path: a/one.yml, env_file: $FILE}]", true),
             ("include: ['${STAGE}.yml']", true),
             ("include: ['${STAGE:-a}/one.yml']", true),
             ("services: {web: {extends: {file: ~/base.yml}}}", true),

@@ -1,6 +1,6 @@
 //! Converts YAML to JSON's values, for the programs that have no JSON.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use yaml_rust2::{Yaml, YamlLoader};
 
 /// Returns the documents in `text`, or why it is not YAML.
@@ -20,7 +20,17 @@ fn to_json(yaml: Yaml) -> Value {
                 Value::String(text) => text,
                 other => other.to_string(),
             };
-            all.into_iter().map(|(key, value)| (name(key), to_json(value))).collect()
+            let mut own: Map<_, _> =
+                all.into_iter().map(|(key, value)| (name(key), to_json(value))).collect();
+            // The library does not resolve merge keys. The first value of a key wins.
+            let merged = match own.remove("<<") {
+                Some(Value::Array(all)) => all,
+                single => single.into_iter().collect(),
+            };
+            for (key, value) in merged.iter().filter_map(Value::as_object).flatten() {
+                own.entry(key).or_insert_with(|| value.clone());
+            }
+            own.into()
         }
         Yaml::Alias(_) | Yaml::Null | Yaml::BadValue => Value::Null,
     }

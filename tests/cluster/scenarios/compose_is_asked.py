@@ -21,6 +21,7 @@ def scenario(lab: Lab) -> None:
         pull_policy_is_respected,
         compose_runs_as_the_owner,
         root_approves_the_files_of_others,
+        included_files_are_checked,
         so_it_is_with_containerds_store,
     )
 
@@ -132,7 +133,7 @@ def root_approves_the_files_of_others(host: Host) -> None:
     publish(host, 1, "site", "pages")
     node.script("useradd --create-home --groups lockkeeper guest")
     node.write(f"{folder}/settings", "PRICE='1$'\n")
-    host.project("site", {"web": "site:1, env_file: settings", "other": "pages:1"}, "/home/guest")
+    host.project("site", {"web": "site:1, env_file: '${FILE:-settings}'", "other": "pages:1"}, "/home/guest")
     node.script(
         f"cd {folder}; echo KEY=hidden > .env; echo 'secrets: {{key: {{environment: KEY}}}}' >> compose.yml\n"
         "sed -i 's/env_file/secrets: [key], env_file/' compose.yml; docker compose up --detach >&2; chown -R guest: /home/guest"
@@ -143,7 +144,7 @@ def root_approves_the_files_of_others(host: Host) -> None:
     refused = node.run("runuser", "-u", "guest", "--", "rebootctl", "allow", folder, check=False)
     assert refused.returncode and "only root" in refused.stderr, refused
     node.rebootctl("allow", folder)
-    # lockkeeper does not know this file by its name, but Compose gets the approved copy.
+    # lockkeeper does not resolve this file's path, but Compose gets the approved copy.
     node.write(f"{folder}/settings", "PRICE=0\n")
     for version in (2, 3):
         publish(host, version, "site")
@@ -158,6 +159,18 @@ def root_approves_the_files_of_others(host: Host) -> None:
     assert "its files have changed since they were approved" in host.apply(1)
     assert "docker compose up -d" in node.rebootctl("allow", folder, check=False).stderr
     assert not inspect(node)["site-web-1"]["HostConfig"]["Privileged"]
+
+
+def included_files_are_checked(host: Host) -> None:
+    publish(host, 1, "part")
+    host.node.write("/srv/parts/web service", f"services:\n  part: {{image: {host.registry.address}/part:1}}\n", 0o646)
+    host.node.write("/srv/whole/compose.yml", "include: [../parts/web service]\n")
+    host.node.script("cd /srv/whole; docker compose up --detach >&2")
+    publish(host, 2, "part")
+    assert "web service can be written by others" in host.apply(1)
+    host.node.script("chmod o-w /srv/parts/*")
+    host.apply()
+    host.expect({"whole-part-1": 2})
 
 
 def so_it_is_with_containerds_store(host: Host) -> None:
