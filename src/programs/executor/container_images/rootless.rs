@@ -44,6 +44,7 @@ use super::{
 use crate::{
     changes::{
         rules,
+        store::ConfirmedChange,
         updater::{Failure, Failures, LikelyCause},
     },
     context::ExecutorContext,
@@ -284,9 +285,14 @@ impl<'a> UserImages<'a> {
     }
 
     pub async fn judge(&self, change: &Change, report: &mut HealthReport, has_failed: bool) {
-        // The check of the user's workloads reports a helper that fails.
         let own: HealthReport =
-            self.run_helper_task(ImageTask::Judge { has_failed }, None).await.unwrap_or_default();
+            match self.run_helper_task(ImageTask::Judge { has_failed }, None).await {
+                Ok(own) => own,
+                Err(error) => {
+                    let why = format!("cannot check the containers of {}", self.explain(&error));
+                    return report.failing.push(why.into());
+                }
+            };
         let missing = sanitize_user_messages(self.user, own.missing);
         report.failing.retain(|text| missing.iter().all(|name| !text.starts_with(name)));
         let failing =
@@ -352,20 +358,27 @@ impl<'a> UserImages<'a> {
     }
 
     /// Returns the units that have failed since `change`. A user may have caused that, so a person decides.
-    pub async fn find_crashes(&self, change: &Change) -> Failures {
-        let units =
-            self.run_helper_task(ImageTask::FindCrashes, Some(change)).await.unwrap_or_default();
-        let names = sanitize_user_messages(self.user, units)
+    pub async fn find_crashes(
+        &self,
+        confirmed: &ConfirmedChange,
+    ) -> Result<Failures, WorkloadError> {
+        let ConfirmedChange { change, failing, .. } = confirmed;
+        if running_users(self.context).await?.iter().all(|own| own.name != self.user) {
+            return Ok(Failures::new());
+        }
+        // Without an answer, what has failed is not over. The next check reports the helper.
+        let answer = self.run_helper_task(ImageTask::FindCrashes, Some(change)).await;
+        let names = answer
+            .map_or_else(|_| failing.clone(), |units| sanitize_user_messages(self.user, units));
+        let describe = |name: String| {
+            let text = format!("{name} has failed");
+            (name, Failure { text, cause: LikelyCause::Unknown })
+        };
+        Ok(names
             .into_iter()
-            .filter(|name| change.item_restarting(name).is_some());
-        names
-            .map(|name| {
-                (
-                    name.clone(),
-                    Failure { text: format!("{name} has failed"), cause: LikelyCause::Unknown },
-                )
-            })
-            .collect()
+            .filter(|name| change.item_restarting(name).is_some())
+            .map(describe)
+            .collect())
     }
 }
 

@@ -117,7 +117,7 @@ impl Updater for ContainerImages {
         confirmed: &ConfirmedChange,
     ) -> Result<Failures, WorkloadError> {
         match UserImages::owning(context, &confirmed.change) {
-            Some(user) => Ok(user.find_crashes(&confirmed.change).await),
+            Some(user) => user.find_crashes(confirmed).await,
             None => health::find_crashes(context, confirmed).await,
         }
     }
