@@ -216,7 +216,7 @@ def only_users_of_docker_may_own_projects(host: Host) -> None:
         host.project(user, {"web": "home:1, volumes: ['~/files:/files']"}, f"/home/{user}", f"HOME=/home/{user}")
         host.node.script(f"chown -R {user}: /home/{user}; chmod -R g+w /home/{user}")
     host.publish("home:1", 2)
-    host.apply()
+    assert "is kept back: Compose project guest" in host.apply()
     host.expect({"operator1-web-1": 2, "guest-web-1": 1})
     assert inspect(host.node)["operator1-web-1"]["Mounts"][0]["Source"] == "/home/operator1/files"
     assert "/home/guest belongs to user" in host.upkeep("guest-web-1")[1]

@@ -330,19 +330,31 @@ fn a_named_fix_succeeds_only_if_every_name_matches_and_no_old_code_runs() {
 }
 
 #[test]
-fn a_kept_back_security_update_is_not_nothing_to_do() {
-    for (security, expected) in
-        [(true, RequestOutcome::Refused), (false, RequestOutcome::NothingToDo)]
-    {
-        let (mut agent, mut found) =
-            (Agent::new(idle_state(now(NOON, 0))), checked(None, Evidence::No));
+fn a_request_for_all_updates_says_what_is_kept_back() {
+    use KeepBackCode::{Denied, Space};
+    use RequestOutcome::{Done, NothingToDo, Refused};
+    for (installs_others, security, code, expected, is_named) in [
+        (false, true, Denied, Refused, true),
+        (false, false, Denied, NothingToDo, false),
+        (false, false, Space, Refused, true),
+        (true, true, Denied, Refused, true),
+        (true, false, Denied, Done, false),
+        (true, false, Space, Done, true),
+    ] {
+        let mut agent = Agent::new(idle_state(now(NOON, 0)));
+        let mut found = checked(installs_others.then(|| plan(2)), Evidence::No);
         let EffectOutcome::Checked { kept_back, .. } = &mut found else { unreachable!() };
-        *kept_back =
-            Change::from(&plan(1)).kept_back(&KeepBackReason::new(KeepBackCode::Denied, "denied"));
+        *kept_back = Change::from(&plan(1)).kept_back(&KeepBackReason::new(code, "because"));
         kept_back[0].security = security;
         agent.install(&[]);
         agent.prepare(found);
-        assert_eq!(agent.outcome(), Some(expected));
+        if installs_others {
+            agent.prepare(EffectOutcome::Staged);
+            agent.run_cycle("", &EffectOutcome::Released);
+        }
+        let status = request_status(&agent.state, &agent.policy).unwrap();
+        assert_eq!((status.outcome, status.changed), (Some(expected), installs_others));
+        assert_eq!(status.reason.contains("is kept back: because"), is_named, "{status:?}");
     }
 }
 

@@ -145,11 +145,11 @@ impl StateMachine<'_> {
             return;
         }
         let kept_back = || preparation.kept_back.iter().filter(|_| is_for_all);
-        let stuck = kept_back().find(|kept| kept.security || kept.why.code.is_trouble());
+
         let doubt = if waits_for_reboot {
             ONLY_REBOOT_LEFT.to_owned()
-        } else if let Some(kept) = stuck {
-            format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)
+        } else if let Some((_, why)) = self.find_stuck_update().filter(|_| is_for_all) {
+            why
         } else if let Some(change) =
             self.state.changes.available.ready.first().filter(|_| is_for_all)
         {
@@ -175,6 +175,17 @@ impl StateMachine<'_> {
             return self.end_install_request(RequestOutcome::NothingToDo, &note);
         };
         self.end_install_request(RequestOutcome::Refused, &doubt);
+    }
+
+    /// Describes an update that is kept back although it is wanted. With `true`, it is a security update.
+    fn find_stuck_update(&self) -> Option<(bool, String)> {
+        let all = self.state.preparation.kept_back.iter();
+        let stuck = all.filter(|kept| kept.security || kept.why.code.is_trouble());
+        let kept = stuck.min_by_key(|kept| !kept.security)?;
+        Some((
+            kept.security,
+            format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text),
+        ))
     }
 
     pub(super) fn note_named_packages(&mut self, named: NamedPackages) {
@@ -341,10 +352,19 @@ impl StateMachine<'_> {
             CycleOutcome::Done | CycleOutcome::RolledBack => {
                 let is_deferred = self.state.reboot_deferral.is_some()
                     && deferral::pending_reboot_reasons(&self.state).is_some();
-                self.note_request_outcome(
-                    RequestOutcome::Done,
-                    if is_deferred { "a reboot is pending" } else { "" },
-                );
+                let is_for_all =
+                    job.immediate && job.plan.is_some() && self.state.named_packages().is_empty();
+                let installs_all =
+                    is_for_all && !(job.always_reboot || job.is_rollback() || wants_rollback);
+                let (lacks_fix, stuck) = self.find_stuck_update().filter(|_| installs_all).unzip();
+                let outcome = if lacks_fix == Some(true) {
+                    RequestOutcome::Refused
+                } else {
+                    RequestOutcome::Done
+                };
+                let notes =
+                    is_deferred.then(|| "a reboot is pending".to_owned()).into_iter().chain(stuck);
+                self.note_request_outcome(outcome, notes.collect::<Vec<_>>().join("; "));
             }
         }
         if let Some(tracked) = self.state.tracked_request.as_mut().filter(|open| !open.has_ended) {
