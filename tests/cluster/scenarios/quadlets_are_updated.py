@@ -84,6 +84,7 @@ def rootless_quadlet_is_updated(host: Host) -> None:
         assert as_alice(LIST) == "notes 2"
         bad = host.publish("notes:1", 3, EXIT=1)
         assert "alice: " in host.apply(ROLLED_BACK)
+        assert "next cycle" not in host.says("workloads")
         assert as_alice(LIST) == "notes 2" and bad[:12] in host.says("quarantine")
         node.rebootctl("resume")
         assert "is quarantined" in host.apply(1)

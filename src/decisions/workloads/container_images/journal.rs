@@ -70,6 +70,9 @@ pub struct PulledImage {
     /// The start of the first and of the last check that has found this image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<(Timestamp, Timestamp)>,
+    /// The image was rolled back after that check.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rolled_back: bool,
 }
 
 /// A container image that was unhealthy on this machine and is not used again.

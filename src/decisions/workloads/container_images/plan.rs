@@ -34,6 +34,15 @@ pub struct ReferenceFacts {
     pub pulled: Option<PulledImage>,
 }
 
+impl ReferenceFacts {
+    /// Returns the last pull, unless somebody has moved the tag since.
+    fn newest_image(&self) -> Option<&PulledImage> {
+        let (tagged, pulled) = (self.tagged.as_ref()?, self.pulled.as_ref()?);
+        (self.excluded.is_none() && [&pulled.previous_id, &pulled.id].contains(&tagged))
+            .then_some(pulled)
+    }
+}
+
 #[derive(Clone, Copy)]
 pub struct PlanFacts<'a> {
     pub machine: MachineFacts<'a>,
@@ -144,12 +153,8 @@ impl PlanFacts<'_> {
         self.references.get(reference)?.tagged.as_ref()
     }
 
-    /// Returns the last pull of `reference`, unless somebody has moved the tag since.
     fn newest_image(&self, reference: &str) -> Option<&PulledImage> {
-        let ReferenceFacts { tagged, excluded, pulled } = self.references.get(reference)?;
-        let (tagged, pulled) = (tagged.as_ref()?, pulled.as_ref()?);
-        (excluded.is_none() && [&pulled.previous_id, &pulled.id].contains(&tagged))
-            .then_some(pulled)
+        self.references.get(reference)?.newest_image()
     }
 
     fn find_obstacle(&self, group: &ContainerGroup, admission: &Admission) -> Option<Obstacle> {
@@ -252,7 +257,7 @@ impl PlanFacts<'_> {
             })
         };
         let reference = group.references().into_iter().find(is_behind)?;
-        let text = format!("{reference} of the same {} could not be pulled", ready.name);
+        let text = format!("{reference} of the same {} has to be pulled first", ready.name);
         Some(KeepBackReason::new(KeepBackCode::Refused, text))
     }
 }
@@ -351,11 +356,14 @@ impl GroupPlan {
             |(item, delay): (&ChangeItem, _)| (item.version().short_version().to_owned(), delay);
         let text = match self.item_of(&container.image).map(shown) {
             Some((id, Some(delay))) => format!("{id} waits: {delay}"),
+            Some((id, None)) if facts.newest_image().is_some_and(|last| last.is_rolled_back) => {
+                format!("{id} was rolled back")
+            }
             Some((id, None)) => format!("{id} is installed in the next cycle"),
-            None => match facts.pulled.as_ref().and_then(|pulled| pulled.seen) {
+            None => match facts.newest_image().and_then(|pulled| pulled.seen) {
                 Some((_, last)) => format!("was the newest at {last:.0}"),
                 None => {
-                    return (false, "it has not been pulled yet: run `rebootctl check`".to_owned());
+                    return (false, "its present image has not been compared with the registry yet: run `rebootctl check`".to_owned());
                 }
             },
         };

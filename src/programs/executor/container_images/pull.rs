@@ -228,7 +228,15 @@ impl PullTarget<'_> {
                 && journal.last_pull(engine, &reference).is_none_or(|last| last.id != id);
             let (id, digest, previous_id) = (id.clone(), digest.clone(), local.id);
             journal.record_pull(
-                PulledImage { engine, reference, id, previous_id, digest, seen: None },
+                PulledImage {
+                    engine,
+                    reference,
+                    id,
+                    previous_id,
+                    digest,
+                    seen: None,
+                    is_rolled_back: false,
+                },
                 began,
             );
             is_news

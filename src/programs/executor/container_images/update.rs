@@ -193,6 +193,13 @@ impl<'a> Switch<'a> {
         record_file::update_recorded_containers(self.context, &members)?;
         edit_image_journal(self.context, |journal| {
             journal.started = Some(self.started.clone());
+            for pulled in &mut journal.pulled {
+                let is_left = |image: &ChangeItem| {
+                    image.new == pulled.id && *self.started.wanted_id(image) != pulled.id
+                };
+                pulled.is_rolled_back =
+                    step == UpdateStep::RolledBack && self.started.update.items.iter().any(is_left);
+            }
             // Compose has just created these containers from the files that have passed the check.
             if let RecreateMethod::Compose(ComposeProject { name, .. }, _) = &self.started.method
                 && let Some(check) =
