@@ -92,7 +92,7 @@ pub fn format_rollback_preview(preview: &RollbackPreview) -> String {
 pub(crate) fn format_other_rollbacks(preview: &RollbackPreview) -> String {
     let line = |name: &String| {
         format!(
-            "can also be rolled back: `rebootctl rollback {}`\n",
+            "also kept for a rollback: `rebootctl rollback {}`\n",
             shell_quote(&sanitize_to_one_line(name))
         )
     };

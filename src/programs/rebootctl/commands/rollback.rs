@@ -38,7 +38,7 @@ async fn request_rollback(
 ) -> Result<Option<RequestReport>, CliError> {
     let (Some(plan), None) = (&preview.plan, &preview.refused) else {
         let why = preview.refused.as_deref().unwrap_or_default();
-        if !args.script.json {
+        if !args.script.json && (args.name.is_none() || preview.change.is_none()) {
             print_text(&format_other_rollbacks(preview))?;
         }
         return Err(CliError::Failed(format!("cannot roll back: {why}")));
