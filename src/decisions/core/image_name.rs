@@ -89,6 +89,12 @@ pub fn is_same_image_reference(first: &str, other: &str) -> bool {
     first == other || normalize(first).is_some_and(|one| Some(one) == normalize(other))
 }
 
+/// Returns whether `word` is an abbreviated id, as the engines put into the names that they make up.
+#[must_use]
+pub fn is_short_id(word: &str) -> bool {
+    word.len() == SHORT_IMAGE_ID_LEN && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Abbreviates an image id the way Docker and Podman display it.
 #[must_use]
 pub fn short_image_id(id: &str) -> &str {

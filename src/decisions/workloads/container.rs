@@ -32,7 +32,7 @@ pub enum RestartPolicy {
     Always,
 }
 
-/// What `docker compose pull` does with the image of a service.
+/// The rule by which `docker compose pull` treats the image of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PullRule {

@@ -21,7 +21,7 @@ use bollard::{
 };
 use futures_util::StreamExt as _;
 use jiff::Timestamp;
-use lockkeeper_core::error::format_error_chain;
+use lockkeeper_core::{error::format_error_chain, image_name::is_short_id};
 use lockkeeper_systemd::restore_policies;
 use lockkeeper_workloads::{
     container::PullRule,
@@ -95,11 +95,8 @@ impl EngineClient {
     async fn inspect_workloads(&self, ids: &[&str]) -> Result<Vec<Container>, ContainerError> {
         let mut all = self.inspect_named_containers(ids).await?;
         all.retain(|own| {
-            let is_of_pod = |(id, kind): (&str, &str)| {
-                id.len() == 12
-                    && id.bytes().all(|byte| byte.is_ascii_hexdigit())
-                    && matches!(kind, "infra" | "service")
-            };
+            let is_of_pod =
+                |(id, kind): (&str, &str)| is_short_id(id) && matches!(kind, "infra" | "service");
             own.unit.is_none() || !own.name.split_once('-').is_some_and(is_of_pod)
         });
         Ok(all)

@@ -6,6 +6,7 @@ use std::{
     path::PathBuf,
 };
 
+use lockkeeper_core::image_name::is_short_id;
 use serde::{Deserialize, Serialize};
 
 use super::compose_model::{
@@ -276,7 +277,7 @@ pub fn find_difference_in_hashes(
 #[must_use]
 pub fn name_before_interrupted_recreation(name: &str) -> Option<&str> {
     let (id, rest) = name.split_once('_')?;
-    (id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(rest)
+    is_short_id(id).then_some(rest)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub type ServicesByProfile = BTreeMap<String, BTreeSet<String>>;
 /// The services of a project, by their names.
 pub type ServiceModels = BTreeMap<String, ServiceModel>;
 
-/// What an update needs to know of a service. Unlike its containers, this outlasts a prune.
+/// The facts about a service that an update needs. Unlike its containers, this outlasts a prune.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceModel {
@@ -120,7 +120,7 @@ pub(super) fn has_completed(container: &Container) -> bool {
         && matches!(container.policy, RestartPolicy::No | RestartPolicy::OnFailure)
 }
 
-/// What is known of a project, besides its model.
+/// The facts about a project that its model does not have.
 #[derive(Clone, Copy)]
 pub struct RoleFacts<'a> {
     pub containers: &'a [Container],
