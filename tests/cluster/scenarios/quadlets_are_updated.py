@@ -87,7 +87,7 @@ def rootless_quadlet_is_updated(host: Host) -> None:
         assert "next cycle" not in host.says("workloads")
         assert as_alice(LIST) == "notes 2" and bad[:12] in host.says("quarantine")
         node.rebootctl("resume")
-        assert "is quarantined" in host.apply(1)
+        assert "is quarantined" in host.apply(1) and "is quarantined" in host.says("workloads")
         host.publish("notes:1", 4, FRAGILE=1)
         host.apply()
         as_alice("podman exec notes sh -c ': > /data/poison'")

@@ -1,9 +1,12 @@
 //! Stores the changes that are not plans, so that the agent can name them by their ids.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
-use lockkeeper_core::{change::Change, packages::plan::PlanId};
+use lockkeeper_core::{
+    change::Change,
+    packages::{kept_back::KeepBackReason, plan::PlanId},
+};
 use lockkeeper_host::{clock, state_file, state_file::StateFileError};
 use lockkeeper_selection::{age::VersionAges, canary::SoakedVersions, rules::LastInstalled};
 use lockkeeper_workloads::record::{Units, WorkloadRecord};
@@ -13,12 +16,17 @@ use crate::context::ExecutorContext;
 
 const SCHEMA: u32 = 1;
 
+/// By the id of the new image.
+pub(crate) type WaitingImages = BTreeMap<String, KeepBackReason>;
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ChangeStore {
     schema: u32,
     /// What the last search has found.
     pub ready: Vec<Change>,
+    /// Why the last search has kept back the images of each user.
+    pub waiting_images: BTreeMap<String, WaitingImages>,
     /// The last confirmed change of each name, oldest first.
     pub confirmed: Vec<ConfirmedChange>,
     pub installed: LastInstalled,

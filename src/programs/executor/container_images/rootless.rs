@@ -3,7 +3,7 @@
 //!
 //! A user controls the helper's answers. So they are sanitised, and can name nothing but images.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_core::{
@@ -44,7 +44,7 @@ use super::{
 use crate::{
     changes::{
         rules,
-        store::ConfirmedChange,
+        store::{ChangeStore, ConfirmedChange},
         updater::{Failure, Failures, LikelyCause},
     },
     context::ExecutorContext,
@@ -90,10 +90,13 @@ pub(super) async fn pull_images(
     context: &ExecutorContext,
     report: &mut ImagePullReport,
 ) -> Result<Vec<Admission>, WorkloadError> {
-    let mut admissions = Vec::new();
+    let (mut admissions, mut waiting) = (Vec::new(), BTreeMap::new());
     for LingeringUser { name, .. } in &running_users(context).await? {
         let error = match (UserImages { context, user: name }).find(true).await {
             Ok((found, own)) => {
+                let kept_back = found.iter().flat_map(|admission| &admission.kept_back);
+                let reasons = kept_back.map(|(item, why)| (item.new.clone(), why.clone()));
+                waiting.insert(name.clone(), reasons.collect());
                 admissions.extend(found);
                 let notes = own.verdicts().into_iter().map(|verdict| verdict.text.to_string());
                 report.newer_tags.extend(sanitize_user_messages(name, notes.collect()));
@@ -104,6 +107,7 @@ pub(super) async fn pull_images(
         report.updates.pull_error =
             report.updates.pull_error.take().or(error.map(|why| prefix_with_user(name, &why)));
     }
+    ChangeStore::edit(context, |store| store.waiting_images = waiting)?;
     Ok(admissions)
 }
 
@@ -156,7 +160,10 @@ impl<'a> UserImages<'a> {
             account.ok_or("the user is not in workloads.users, or has no service manager")?;
         let settings =
             context.image_settings().unwrap_or_else(|| UserImageRules::default().settings());
+        let is_description = task == ImageTask::DescribeUpkeep;
+        let waiting = ChangeStore::load(context)?.waiting_images.remove(user);
         let rules = UserImageRules {
+            waiting: waiting.filter(|_| is_description).unwrap_or_default(),
             allowed: allowed_container_images(context, &settings)?,
             pull: settings.containers.pull,
             update: settings.containers.update,

@@ -11,7 +11,7 @@ use lockkeeper_releases::pins::ImagePinPolicy;
 use lockkeeper_workloads::{container_images::pull::ImagePullReport, record::WorkloadRecord};
 use serde::{Deserialize, Serialize};
 
-use crate::rules::UpdateSettings;
+use crate::{changes::store::WaitingImages, rules::UpdateSettings};
 
 /// Root's settings and decisions for a user's images.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -22,6 +22,9 @@ pub(crate) struct UserImageRules {
     pub allowed: ImagePinPolicy,
     /// The change that the task is about, without the user's name.
     pub change: Option<Change>,
+    /// What root keeps back. It is only set for a description.
+    #[serde(default)]
+    pub waiting: WaitingImages,
     /// The offers that [`Self::admit`] has received.
     #[serde(skip)]
     pub offers: Mutex<Vec<Offer>>,
@@ -77,8 +80,13 @@ impl UserImageRules {
                 .is_none_or(|change| change.items.iter().any(|own| own.name == item.name))
         });
         let converts = self.change.as_ref().and_then(|change| change.converts.clone());
+        let why = items.iter().find_map(|item| self.waiting.get(&item.new));
         let ready =
             (!items.is_empty()).then(|| Change::new(offer.kind, offer.name, items, converts));
-        Admission { ready, ..Admission::default() }
+        let mut admission = Admission { ready, ..Admission::default() };
+        if let Some(why) = why {
+            admission.refuse(why);
+        }
+        admission
     }
 }
