@@ -97,6 +97,7 @@ OUTDATED = {
     "new-versions-12": ("bookworm", f"{MINIMAL} {new_versions.packages_of('new-versions-12')}"),
     "new-versions-13": ("trixie", f"{MINIMAL} {new_versions.packages_of('new-versions-13')}"),
     "php-site": ("bookworm", f"{MINIMAL} busybox-static needrestart nginx php-fpm postgresql"),
+    "nights": ("trixie", f"{MINIMAL} ca-certificates docker-cli docker-compose docker.io nginx redis-server"),
     "databases": ("bookworm", f"{MINIMAL} less mariadb-server redis-server"),
 }
 for _kind, (_suite, _packages) in OUTDATED.items():

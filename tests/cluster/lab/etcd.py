@@ -14,6 +14,16 @@ from .wait import NoAnswer, Timeout, until
 PORT = 2379
 PREFIX = "/lockkeeper/v1"
 SHOWN = "/etc/etcd-certificates"  # where a node keeps its certificates
+BACKUP = "ETCDCTL_API=3 etcdctl snapshot save /root/snapshot"
+RESTORE = """
+. /etc/default/etcd
+systemctl stop etcd
+rm -r "$ETCD_DATA_DIR"
+ETCDCTL_API=3 etcdctl snapshot restore /root/snapshot --data-dir "$ETCD_DATA_DIR" --name "$ETCD_NAME" \
+    --initial-cluster "$ETCD_INITIAL_CLUSTER" --initial-cluster-token lab --initial-advertise-peer-urls "$ETCD_INITIAL_ADVERTISE_PEER_URLS"
+chown -R etcd: "$ETCD_DATA_DIR"
+systemctl start etcd
+"""
 
 
 def member(node: Node, members: list[Node], certificates: Certificates | None = None) -> None:

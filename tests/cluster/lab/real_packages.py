@@ -162,7 +162,7 @@ class RealPackages:
 def with_fault(deb: Deb, program: str, fault: str, directory: Path) -> Path:
     """A copy of the package in `directory`, whose `program` runs the shell commands `fault` before it does its work."""
     real = f"/usr/lib/lab-real/{Path(program).name}"
-    with _rebuilt(deb, directory) as tree:
+    with rebuilt(deb, directory) as tree:
         wrapper, moved = Path(f"{tree}{program}"), Path(f"{tree}{real}")
         moved.parent.mkdir(parents=True)
         wrapper.rename(moved)
@@ -178,14 +178,14 @@ def with_fault(deb: Deb, program: str, fault: str, directory: Path) -> Path:
 
 def with_other_library(deb: Deb, program: str, libraries: tuple[bytes, bytes], directory: Path) -> Path:
     """A copy of the package in `directory`, whose `program` needs the second of these libraries in place of the first."""
-    with _rebuilt(deb, directory) as tree:
+    with rebuilt(deb, directory) as tree:
         file = Path(f"{tree}{program}")
         file.write_bytes(file.read_bytes().replace(*libraries))
     return directory / deb.file.name
 
 
 @contextlib.contextmanager
-def _rebuilt(deb: Deb, directory: Path) -> Iterator[Path]:
+def rebuilt(deb: Deb, directory: Path) -> Iterator[Path]:
     """Yields the unpacked package, and then builds it into `directory`."""
     with tempfile.TemporaryDirectory(dir=directory) as work:
         tree = Path(work, "tree")

@@ -78,6 +78,7 @@ class Repo:
         self._signer = "archive"
         self.release = {"Origin": "Lab", "Label": "Lab", "Suite": "lab", "Codename": "lab-security"}  # what it says of itself
         self._security_suites: dict[str, dict[str, str]] = {}
+        self.security_fixes: set[str] = set()  # names of the files that the security archive has
         self.index_requests: list[str] = []  # addresses that fetched the index, in order
         (self._tree / "pool").mkdir(parents=True)
         self._gpg.mkdir(mode=0o700)
@@ -175,11 +176,12 @@ class Repo:
         with self._lock:
             packages = "".join(map(self.stanza, sorted((self._tree / "pool").glob("*.deb"))))
             self._suite("lab", packages, self.release, more)
+            fixes = "".join(self.stanza(self._tree / "pool" / name) for name in sorted(self.security_fixes))
             for suite, says in self._security_suites.items():
-                self._suite(suite, UNUSED_ENTRY, says)
+                self._suite(suite, UNUSED_ENTRY + fixes, says)
 
     def pose_as_debian(self, codename: str) -> None:
-        """With a security archive that has no updates. Only nodes that are made afterwards know that one."""
+        """With a security archive for `security_fixes`. Only nodes that are made afterwards know that one."""
         self.release |= {"Origin": "Debian", "Label": "Debian", "Codename": codename}
         self._security_suites["fixes"] = {**self.release, "Label": "Debian-Security", "Suite": "fixes", "Codename": f"{codename}-security"}
 

@@ -6,19 +6,10 @@ freeze, and a second freeze does not end the first.
 import datetime
 import json
 
+from lab import etcd
 from lab.fleet import Lab, each, on
 from lab.pair import KERNEL, TIMEOUT, Pair
 from lab.wait import until
-
-RESTORE = """
-. /etc/default/etcd
-systemctl stop etcd
-rm -r "$ETCD_DATA_DIR"
-ETCDCTL_API=3 etcdctl snapshot restore /root/snapshot --data-dir "$ETCD_DATA_DIR" --name "$ETCD_NAME" \
-    --initial-cluster "$ETCD_INITIAL_CLUSTER" --initial-cluster-token lab --initial-advertise-peer-urls "$ETCD_INITIAL_ADVERTISE_PEER_URLS"
-chown -R etcd: "$ETCD_DATA_DIR"
-systemctl start etcd
-"""
 
 
 def scenario(lab: Lab) -> None:
@@ -50,11 +41,11 @@ def accepted_failure_does_not_count(pair: Pair) -> None:
 
 def restored_etcd_gets_its_freezes_back(pair: Pair) -> None:
     today = datetime.datetime.now(datetime.UTC).date()
-    pair.lock.script("ETCDCTL_API=3 etcdctl snapshot save /root/snapshot")
+    pair.lock.script(etcd.BACKUP)
     pair.first.rebootctl("config", "set", "freeze", f"{today}..2098-01-01", "--fleet")
     assert "has stayed" in pair.first.rebootctl("config", "set", "freeze", "2099-01-01", "--fleet").stdout
     each(pair.nodes, lambda node: node.status())
-    pair.lock.script(RESTORE)
+    pair.lock.script(etcd.RESTORE)
 
     def halt() -> dict | None:
         lock = pair.first.status()["locks"][0]
