@@ -107,17 +107,18 @@ fn failure_times(
 }
 
 /// Returns whether the failure of `unit` is like a failed health check: it came soon after the update was
-/// `confirmed`, and since then only systemd has started or stopped the unit.
+/// `confirmed`, and since then no person has started or stopped the unit. Until the `latest` change was
+/// confirmed, lockkeeper itself has started what had failed.
 #[must_use]
 pub fn has_failed_by_itself(
     unit: &SystemdUnit,
     events: &[WorkloadEvent],
-    confirmed: Timestamp,
+    (confirmed, latest): (Timestamp, Timestamp),
 ) -> bool {
     let mut starts = 0;
     for event in events.iter().filter(|event| event.name == unit.name && event.at > confirmed) {
         match event.kind {
-            WorkloadEventKind::Started => starts += 1,
+            WorkloadEventKind::Started => starts += u32::from(event.at > latest),
             WorkloadEventKind::Failed => {}
             // A restart by hand first ends the service cleanly.
             WorkloadEventKind::Completed
@@ -157,12 +158,18 @@ mod tests {
             (0, &[(100, Stopped), (101, Started), (120, Failed)], false),
             (0, &[(100, Reloaded), (120, Failed)], false),
             (0, &[(120, Failed), (200, Started), (210, Failed)], false),
+            // The cycle of a later change has started it.
+            (0, &[(70, Failed), (80, Started), (120, Failed)], true),
             (0, &[], false),
         ] {
             let at = |secs| Timestamp::from_second(secs).unwrap();
             let unit = SystemdUnit { restarts, ..running_service("web.service") };
             let events = web_service_events(events);
-            assert_eq!(has_failed_by_itself(&unit, &events, at(60)), expected, "{events:?}");
+            assert_eq!(
+                has_failed_by_itself(&unit, &events, (at(60), at(90))),
+                expected,
+                "{events:?}"
+            );
         }
     }
 

@@ -75,6 +75,7 @@ pub(super) async fn report_late_failure(
     let mut found = Vec::new();
     for (newer, confirmed) in all.iter().enumerate().map(|(index, own)| (&all[..index], own)) {
         let ConfirmedChange { change, at, record, .. } = confirmed;
+        let latest = newer.first().unwrap_or(confirmed).at;
         let of_service = |(name, text): (String, String)| {
             let unit = units.get(&name);
             let edited = unit.and_then(|unit| {
@@ -82,7 +83,9 @@ pub(super) async fn report_late_failure(
             });
             let cause = match &edited {
                 Some(_) => LikelyCause::Configuration,
-                None if unit.is_some_and(|unit| has_failed_by_itself(unit, &events, *at)) => {
+                None if unit
+                    .is_some_and(|unit| has_failed_by_itself(unit, &events, (*at, latest))) =>
+                {
                     LikelyCause::Update
                 }
                 None => LikelyCause::Unknown,
