@@ -1,0 +1,91 @@
+"""The servers' users: they ask nginx, and write to Redis and to the shop, all the time."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from dataclasses import dataclass
+
+from lab.net import Net
+from lab.node import Node
+
+from .publisher import NGINX, REDIS, SHOP
+from .server import SHOP_PORT, Server
+
+# A busy machine may be slow. One that is down does not accept the connection.
+ANSWER_SECONDS = 10
+
+
+@dataclass
+class Outage:
+    """A time in which a server's nginx has not answered."""
+
+    began: float
+    ended: float = float("inf")
+
+
+class Client:
+    """The users of one server."""
+
+    def __init__(self, net: Net, server: Server) -> None:
+        self._net, self._server = net, server
+        self.outages: list[Outage] = []
+        self.lost_writes: list[str] = []
+        self._acknowledged: dict[tuple[str, str], int] = {}
+        self._writing = threading.Lock()
+        self._end = threading.Event()
+        self._threads = [threading.Thread(target=work, daemon=True) for work in (self._keep_asking, self._keep_writing)]
+        for thread in self._threads:
+            thread.start()
+
+    def close(self) -> None:
+        self._end.set()
+        for thread in self._threads:
+            thread.join()
+
+    def dead_services(self) -> list[str]:
+        return [name for name, works in ((NGINX, self._asks()), (REDIS, self._writes(REDIS)), (SHOP, self._writes(SHOP))) if not works]
+
+    def _keep_asking(self) -> None:
+        while not self._end.wait(0.2):
+            is_open = bool(self.outages) and self.outages[-1].ended == float("inf")
+            began, works = time.monotonic(), self._asks()
+            if works and is_open:
+                self.outages[-1].ended = began
+            elif not works and not is_open:
+                self.outages.append(Outage(time.monotonic()))
+
+    def _keep_writing(self) -> None:
+        while not self._end.wait(1):
+            self._writes(REDIS)
+            self._writes(SHOP)
+
+    def _asks(self) -> bool:
+        with contextlib.suppress(OSError):
+            return self._net.http(self._server.node.address, 80, "/", timeout=ANSWER_SECONDS)[0] == 200
+        return False
+
+    def _writes(self, service: str) -> bool:
+        """Both services answer with the number of writes that they have."""
+        with self._writing:
+            node = self._server.node
+            try:
+                count = int(self._increment(node) if service == REDIS else self._order(node))
+            except (OSError, ValueError):
+                return False
+            if count <= (before := self._acknowledged.get((node.name, service), 0)):
+                self.lost_writes.append(f"{service} has {count - 1} of {before} acknowledged writes")
+            self._acknowledged[node.name, service] = count
+            return True
+
+    def _increment(self, node: Node) -> bytes:
+        with self._net.socket() as connection:
+            connection.settimeout(self._net.connect_timeout)
+            connection.connect((node.address, 6379))
+            connection.settimeout(ANSWER_SECONDS)
+            connection.sendall(b"INCR writes\r\n")
+            return connection.recv(100).removeprefix(b":")
+
+    def _order(self, node: Node) -> bytes:
+        return self._net.http(node.address, SHOP_PORT, "/cgi-bin/order", timeout=ANSWER_SECONDS)[1]

@@ -1,0 +1,137 @@
+"""One server with nginx, Redis, a timer's job and a Compose project, and what can be read of it without lockkeeper."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import threading
+from dataclasses import dataclass, field
+
+from lab import host
+from lab.fleet import Lab
+from lab.node import Node
+from lab.stand_ins import Registry
+
+from .publisher import PACKAGES, SHOP, number_of
+
+KIND = "nights"
+# The lab gives a node the next address.
+_NUMBERING = threading.Lock()
+PROJECT = "/srv/shop"
+SHOP_PORT = 8080
+# A file system of its own, which can be filled.
+FULL_DISK = "/var/lib/lockkeeper-executor"
+APT = "DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=20 -o Dpkg::Options::=--force-confold"
+# The times that a night has no room for. The checks come from `Site.check`.
+SETTINGS = """
+check = {{ first = "6h", interval = "6h" }}
+drain.wait = "0s"
+fleet_lock.interval = "2s"
+verify = {{ grace = "20s", settle = "3s", timeout = "60s", fail_fast = "8s" }}
+containers = {{ update = ["{registry}/*"], start_cycle = true }}
+"""
+UNITS = {
+    "report.service": "[Service]\nExecStart=/bin/sh /var/lib/report/script\n",
+    "report.timer": "[Timer]\nOnActiveSec=5s\nOnUnitInactiveSec=10s\nAccuracySec=1s\n[Install]\nWantedBy=timers.target\n",
+}
+COMPOSE_FILE = """
+services:
+  web:
+    image: {registry}/shop:1
+    restart: unless-stopped
+    ports: ["{port}:80"]
+    volumes: ["./data:/data"]
+"""
+START = f"""
+printf '%s\\n' 'bind *' 'protected-mode no' 'appendonly yes' 'appendfsync always' >> /etc/redis/redis.conf
+systemctl restart redis-server
+systemctl enable --now report.timer
+cd {PROJECT}; docker compose up --detach
+touch --date='1 hour ago' /var/lib/dpkg/status /var/lib/dpkg/updates
+"""
+
+
+@dataclass(frozen=True)
+class Change:
+    """A version that dpkg has begun to unpack, or an image that has begun to run."""
+
+    name: str
+    old: int
+    new: int
+
+
+@dataclass
+class Server:
+    name: str
+    group: str
+    node: Node = field(init=False)
+    # The files that a new installation gets again.
+    settings: dict[str, str] = field(default_factory=dict)
+
+    def install(self, lab: Lab, registry: Registry) -> None:
+        """Sets up a new machine under this name. lockkeeper is installed, but not set up."""
+        with _NUMBERING:
+            node = lab.node(f"{self.name}.{len(lab.nodes)}", KIND)
+        node.write("/etc/hostname", f"{self.name}\n")
+        node.path("/etc/systemd/system/nginx.service").unlink()
+        node.part(FULL_DISK, 300)
+        node.write("/etc/lockkeeper/conf.d/50-short.toml", SETTINGS.format(registry=registry.address))
+        for path, text in self.settings.items():
+            node.write(path, text)
+        for name, text in UNITS.items():
+            node.write(f"/etc/systemd/system/{name}", text)
+        node.write("/var/lib/report/script", "")
+        node.write(f"{PROJECT}/compose.yml", COMPOSE_FILE.format(registry=registry.address, port=SHOP_PORT))
+        node.start()
+        node.wait_up(180)
+        registry.log_in(node)
+        node.script(START)
+        self.node = node
+
+    def switch_on(self) -> None:
+        if not self.node.powered:
+            self.node.start()
+        self.node.wait_up(180)
+
+    def type(self, script: str, timeout: float = 120) -> subprocess.CompletedProcess | None:
+        """Runs commands as a person would, who waits for a reboot and tries again. Returns `None` if they fail."""
+        while self.node.powered:
+            self.node.wait_up(180)
+            boot = self.node.boot_id
+            try:
+                return self.node.run("/bin/sh", "-c", script, timeout=timeout)
+            except (host.CommandFailed, subprocess.TimeoutExpired):
+                if self.node.boot_id == boot and self.ask("systemctl", "is-system-running") in ("running", "degraded"):
+                    break
+        return None
+
+    def ask(self, *command: str) -> str:
+        """Returns what a command prints, or nothing while the machine is down."""
+        try:
+            return self.node.enter(*command, check=False).stdout.strip()
+        except (host.CommandFailed, subprocess.TimeoutExpired):
+            return ""
+
+    def configure(self, path: str, text: str) -> None:
+        self.settings[path] = text
+        self.node.write(path, text)
+        self.type("systemctl reload lockkeeperd")
+
+    def installed(self) -> dict[str, int]:
+        """The number of each release that is completely installed, or runs."""
+        if not self.node.boot_id:
+            return {}
+        found = {name: number_of(version) for name, version in self.node.versions(PACKAGES).items() if "(" not in version}
+        for shop in json.loads(self.ask("docker", "container", "inspect", "shop-web-1") or "[]"):
+            found[SHOP] = int(shop["Config"]["Labels"]["version"])
+        return found
+
+    def changes(self) -> tuple[list[Change], list[Change]]:
+        """All changes so far of the packages, and of the image."""
+        upgrades = re.findall(r" upgrade (\S+):\S+ (\S+) (\S+)", self.node.read("/var/log/dpkg.log") or "")
+        started = [int(line) for line in (self.node.read(f"{PROJECT}/data/started") or "").split()]
+        return (
+            [Change(name, number_of(old), number_of(new)) for name, old, new in upgrades if name in PACKAGES],
+            [Change(SHOP, old, new) for old, new in zip(started, started[1:], strict=False) if old != new],
+        )

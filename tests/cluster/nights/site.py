@@ -1,0 +1,161 @@
+"""The machines of one history: the servers, and one more with the store and the registry. It also has the facts that the events
+leave for the checker.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.server
+import json
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+from lab import etcd, hubs
+from lab.fleet import Lab, each
+from lab.real_packages import RealPackages
+from lab.stand_ins import Registry
+from lab.wait import Timeout, until
+
+from .publisher import SHOP, Publisher
+from .server import KIND, Server
+
+if TYPE_CHECKING:
+    from .history import Setup
+
+WEBHOOK_PORT = 8090
+WINDOW = "/etc/lockkeeper/conf.d/zz-window.toml"
+
+
+class Site:
+    def __init__(self, lab: Lab, setup: Setup, note: Callable[[str], None]) -> None:
+        self.lab, self.setup, self.note = lab, setup, note
+        self.messages: list[dict] = []
+        self.is_store_down = False
+        # The packages that cannot be updated on a server, and its services that a person has stopped.
+        self.held: Counter[tuple[str, str]] = Counter()
+        self.stopped: set[tuple[str, str]] = set()
+        # The reasons why no cycle may begin.
+        self.forbidden: set[str] = set()
+
+        packages = RealPackages(KIND, lab.say)
+        lab.repo.pose_as_debian(packages.suite)
+        [self.store] = lab.boot(["store"], members=int(setup.store == "etcd"), with_workloads=False)
+        self.store.script("systemctl disable --now lockkeeperd")
+        self.store_unit, self.store_port = ("etcd", etcd.PORT) if setup.store == "etcd" else ("lockkeeper-hub", 3333)
+        self._registry = Registry(lab.dir, self.store)
+        self.publisher = Publisher(lab, packages, self._registry, note)
+        self._webhook = self._serve_webhook()
+        self._join = self._start_store()
+        self.servers = [Server(name, group) for name, group in setup.groups.items()]
+        each(self.servers, self._set_up)
+        if setup.store:
+            self.store.script(etcd.BACKUP if setup.store == "etcd" else "lockkeeper-hub backup /root/hub.tar")
+
+    def close(self) -> None:
+        self._webhook.shutdown()
+        self._webhook.server_close()
+
+    def running(self) -> list[Server]:
+        return [server for server in self.servers if server.node.powered]
+
+    def set_window(self, is_open: bool) -> None:
+        """The nodes share the host's clock, so the window comes to them."""
+        each(self.servers, lambda server: server.configure(WINDOW, _window(is_open)))
+
+    def check(self) -> None:
+        """Stands for a day's checks, and for the hours after which lockkeeper tries again what has failed."""
+        each(self.running(), lambda server: server.type("rebootctl check", timeout=300))
+
+    def reinstall(self, server: Server) -> str:
+        """Returns the id that the server has had."""
+        old = server.node
+        old.close()
+        # `init` refuses a window that a later file overrides.
+        server.settings.pop(WINDOW, None)
+        if self.publisher.newest(SHOP).fault:
+            self.publisher.release(SHOP)
+        self.store.script("systemctl start lab-registry")
+        self._set_up(server)
+        return old.id
+
+    def restore_store(self) -> None:
+        self.store.script(etcd.RESTORE if self.setup.store == "etcd" else "lockkeeper-hub restore /root/hub.tar")
+
+    def await_shared_settings(self, text: str, present: bool) -> None:
+        """Agents have a minute for that. One that cannot reach the store gets no slot either."""
+
+        def have_arrived() -> bool:
+            return all((text in server.ask("rebootctl", "config", "show")) == present for server in self.running())
+
+        with contextlib.suppress(Timeout):
+            until("the agents have the setting", have_arrived, 30, 1)
+
+    @contextlib.contextmanager
+    def store_stopped(self) -> Iterator[None]:
+        self.store.script(f"systemctl stop {self.store_unit}")
+        self.is_store_down = True
+        yield
+        self.store.script(f"systemctl start {self.store_unit}")
+        self.is_store_down = False
+
+    @contextlib.contextmanager
+    def holding(self, servers: Iterable[Server], name: str) -> Iterator[None]:
+        own = Counter((server.name, name) for server in servers)
+        self.held += own
+        yield
+        self.held -= own
+
+    def stopping(self, server: Server, name: str) -> contextlib.AbstractContextManager[None]:
+        return _within(self.stopped, (server.name, name))
+
+    def forbidding(self, reason: str) -> contextlib.AbstractContextManager[None]:
+        return _within(self.forbidden, reason)
+
+    def _start_store(self) -> str:
+        """Returns the command that sets a server up."""
+        webhook = f"--webhook http://{self.lab.net.address}:{WEBHOOK_PORT}/"
+        if self.setup.store == "hub":
+            hubs.install(self.store, self.lab.deb)
+            printed = hubs.run(self.store, "init", "--admin", "--address", self.store.address, *webhook.split())
+            return re.findall(r"^rebootctl join \S+$", printed, re.MULTILINE)[-1]
+        return f"rebootctl join --endpoint {self.lab.etcd.endpoints[0]} {webhook}" if self.setup.store else f"rebootctl init {webhook}"
+
+    def _set_up(self, server: Server) -> None:
+        server.install(self.lab, self._registry)
+        node, setup = server.node, self.setup
+        group = f"--group {server.group}" if setup.store else ""
+        later = datetime.now(UTC) + timedelta(hours=12)
+        node.script(f"{self._join} {group} --updates {setup.updates} --reboot {setup.reboot} --window {later:%H}:00-{later:%H}:59")
+        node.id = until("the agent answers", lambda: node.status()["node"], 30)
+
+    def _serve_webhook(self) -> http.server.ThreadingHTTPServer:
+        site = self
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                if message["event"] not in ("test", "digest"):
+                    site.messages.append(message)
+                    site.note(f"  message: {message['subject']}")
+                self.send_response(http.HTTPStatus.NO_CONTENT)
+                self.end_headers()
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        return self.lab.net.serve(Handler, WEBHOOK_PORT, "webhook")
+
+
+def _window(is_open: bool) -> str:
+    start = datetime.now(UTC) + timedelta(minutes=-1 if is_open else 12 * 60)
+    return f'[[window]]\nstart = "{start:%H:%M}"\nlength = "2h"\ntime_zone = "UTC"\n'
+
+
+@contextlib.contextmanager
+def _within(facts: set, fact: object) -> Iterator[None]:
+    facts.add(fact)
+    yield
+    facts.discard(fact)
