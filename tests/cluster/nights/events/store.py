@@ -1,0 +1,46 @@
+"""What happens to the hub, or to etcd."""
+
+from __future__ import annotations
+
+from ..server import Server
+from ..site import Site
+from .event import Blocks, Steps, Target, event
+
+PROXY = """
+events {{}}
+http {{ server {{ listen {listen}; return 502; }} }}
+"""
+HUB_TLS = "ssl; ssl_certificate /etc/lockkeeper-hub/tls.crt; ssl_certificate_key /etc/lockkeeper-hub/tls.key"
+
+
+@event(Target.STORE, Blocks.ALL)
+def store_is_down(site: Site, _: Server) -> Steps:
+    if not site.is_store_down:
+        with site.store_stopped():
+            yield
+
+
+@event(Target.STORE, Blocks.ALL)
+def store_is_cut_off(site: Site, server: Server) -> Steps:
+    """The server may hold a slot, or a first trial."""
+    rule = f"to {server.node.address} sport {site.store_port} blackhole"
+    site.store.script(f"ip rule add {rule}")
+    yield
+    site.store.script(f"ip rule delete {rule}")
+
+
+@event(Target.STORE, Blocks.ALL)
+def proxy_fails(site: Site, _: Server) -> Steps:
+    if not site.is_store_down:
+        with site.store_stopped():
+            site.store.write("/root/proxy.conf", PROXY.format(listen=f"{site.store_port} {HUB_TLS * (site.setup.store == 'hub')}"))
+            site.store.script("systemd-run --unit=proxy --service-type=forking nginx -c /root/proxy.conf")
+            yield
+            site.store.script("systemctl stop proxy")
+
+
+@event(Target.STORE, Blocks.ALL)
+def store_is_restored(site: Site, _: Server) -> None:
+    """From the backup that was made when the fleet was new."""
+    if not site.is_store_down:
+        site.restore_store()
