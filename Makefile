@@ -196,6 +196,10 @@ test-vm: boot-prerequisites
 .PHONY: boot-prerequisites
 boot-prerequisites: needs-boot $(DEB) released-bd3603d
 
+## nights: a random fleet goes through NIGHTS nights of random events; takes SEED
+nights: needs-cluster $(DEB)
+	$(SUDO) tests/cluster/run-nights --deb $(DEB) $(SEED:%=--seed %) $(NIGHTS:%=--nights %)
+
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper
 soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc released-2b11f97
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
@@ -241,7 +245,7 @@ test-newer-apt: needs-test-system
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
 
 ## test-long: all of the above, or those in PARTS, before a release; takes hours, and continues where it stopped
-LONG_PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak test-oldest test-next fuzz $(VMS:%=boot-%)
+LONG_PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak nights test-oldest test-next fuzz $(VMS:%=boot-%)
 LONG_PARTS += doc test-look-alike lint-workflows demo
 test-long:
 	@scripts/test-long $(or $(PARTS),$(LONG_PARTS))
