@@ -20,6 +20,7 @@ spec:
   - {name: web, image: "REGISTRY/front:1"}
   - {name: cache, image: "REGISTRY/cache", env: [{name: PORT, value: "81"}]}
 """
+QUERY_HELPER = "lockkeeper-user-1000-image-query.service"
 LIST = "podman ps --filter label=version --format '{{.Names}} {{.Labels.version}}'"
 
 
@@ -92,9 +93,16 @@ def rootless_quadlet_is_updated(host: Host) -> None:
         host.apply()
         as_alice("podman exec notes sh -c ': > /data/poison'")
         until("the crash is reported", lambda: "alice: notes.service has failed" in str(node.verdicts()), 120, 1, node.explain)
+        node.script(f"systemctl mask {QUERY_HELPER}; rebootctl check")
+        assert "alice: notes.service has failed" in str(node.verdicts())
+        node.script(f"systemctl unmask {QUERY_HELPER}")
         host.roll_back("notes")
         assert as_alice(LIST) == "notes 2"
+        node.script(f"systemctl mask {QUERY_HELPER}")
+        host.publish("notes:1", 5)
+        assert "cannot check the containers of alice" in node.run("rebootctl", "apply", "--wait", check=False, timeout=300).stdout
     finally:
+        node.script(f"systemctl unmask {QUERY_HELPER}")
         node.script("loginctl disable-linger alice; systemctl stop user@1000")
 
 
