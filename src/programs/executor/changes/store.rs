@@ -16,17 +16,14 @@ use crate::context::ExecutorContext;
 
 const SCHEMA: u32 = 1;
 
-/// By the id of the new image.
-pub(crate) type WaitingImages = BTreeMap<String, KeepBackReason>;
-
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ChangeStore {
     schema: u32,
     /// What the last search has found.
     pub ready: Vec<Change>,
-    /// Why the last search has kept back the images of each user.
-    pub waiting_images: BTreeMap<String, WaitingImages>,
+    /// Why the last search has kept back images, by their user and their id.
+    pub waiting_images: BTreeMap<String, BTreeMap<String, KeepBackReason>>,
     /// The last confirmed change of each name, oldest first.
     pub confirmed: Vec<ConfirmedChange>,
     pub installed: LastInstalled,

@@ -1,17 +1,23 @@
 //! The requests and responses that root and a per-user helper exchange about the user's container images.
 
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
 
 use lockkeeper_config::settings::Settings;
-use lockkeeper_core::change::{
-    Change,
-    offer::{Admission, Offer},
+use lockkeeper_core::{
+    change::{
+        Change,
+        offer::{Admission, Offer},
+    },
+    packages::kept_back::KeepBackReason,
 };
 use lockkeeper_releases::pins::ImagePinPolicy;
 use lockkeeper_workloads::{container_images::pull::ImagePullReport, record::WorkloadRecord};
 use serde::{Deserialize, Serialize};
 
-use crate::{changes::store::WaitingImages, rules::UpdateSettings};
+use crate::rules::UpdateSettings;
 
 /// Root's settings and decisions for a user's images.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -22,9 +28,9 @@ pub(crate) struct UserImageRules {
     pub allowed: ImagePinPolicy,
     /// The change that the task is about, without the user's name.
     pub change: Option<Change>,
-    /// What root keeps back. It is only set for a description.
+    /// Why root keeps images back, by their ids. This is only set for a description.
     #[serde(default)]
-    pub waiting: WaitingImages,
+    pub waiting: BTreeMap<String, KeepBackReason>,
     /// The offers that [`Self::admit`] has received.
     #[serde(skip)]
     pub offers: Mutex<Vec<Offer>>,
