@@ -70,7 +70,7 @@ pub struct PulledImage {
     /// The start of the first and of the last check that has found this image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<(Timestamp, Timestamp)>,
-    /// The image was rolled back after that check.
+    /// The last change to this image was a rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rolled_back: bool,
 }
@@ -151,13 +151,15 @@ impl ContainerUpdateJournal {
     /// Records a pull by the check that began at `now`, in place of the reference's last one.
     pub fn record_pull(&mut self, pulled: PulledImage, now: Timestamp) {
         let last = self.last_pull(pulled.engine, &pulled.reference);
-        let seen = last.filter(|last| last.id == pulled.id).and_then(|last| last.seen);
+        let last = last.filter(|last| last.id == pulled.id);
+        let (seen, is_rolled_back) =
+            last.map_or((None, false), |last| (last.seen, last.is_rolled_back));
         let seen = Some((seen.map_or(now, |(first, _)| first.min(now)), now));
         if pulled.id != pulled.previous_id {
             self.known_images.insert((pulled.engine, pulled.id.clone()));
         }
         self.pulled.retain(|last| !last.is_of(pulled.engine, &pulled.reference));
-        self.pulled.push(PulledImage { seen, ..pulled });
+        self.pulled.push(PulledImage { seen, is_rolled_back, ..pulled });
     }
 
     /// Returns the digest by which the whole fleet knows the image `id`: that of its platform's manifest.

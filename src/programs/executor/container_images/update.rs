@@ -193,12 +193,12 @@ impl<'a> Switch<'a> {
         record_file::update_recorded_containers(self.context, &members)?;
         edit_image_journal(self.context, |journal| {
             journal.started = Some(self.started.clone());
-            for pulled in &mut journal.pulled {
-                let is_left = |image: &ChangeItem| {
-                    image.new == pulled.id && *self.started.wanted_id(image) != pulled.id
-                };
-                pulled.is_rolled_back =
-                    step == UpdateStep::RolledBack && self.started.update.items.iter().any(is_left);
+            for image in &self.started.update.items {
+                let is_left =
+                    step == UpdateStep::RolledBack && *self.started.wanted_id(image) != image.new;
+                for pulled in journal.pulled.iter_mut().filter(|pulled| pulled.id == image.new) {
+                    pulled.is_rolled_back = is_left;
+                }
             }
             // Compose has just created these containers from the files that have passed the check.
             if let RecreateMethod::Compose(ComposeProject { name, .. }, _) = &self.started.method
