@@ -23,6 +23,7 @@ class Administrator:
         self._site = site
         self._yesterday: set[tuple[str, str]] = set()
         self._obeyed_messages: set[str] = set()
+        self._messages_seen = 0
         self.typed: list[str] = []
 
     def works(self) -> Iterator[tuple[Server, str]]:
@@ -31,7 +32,11 @@ class Administrator:
         lines = {name: login_line(server) for name, server in servers.items()}
         for name in filter(lines.get, lines):
             self._site.note(f"  {name}: {lines[name]}")
-        newest = {message["problem_id"]: message for message in self._site.messages}.values()
+        messages = self._site.messages()
+        for message in messages[self._messages_seen :]:
+            self._site.note(f"  message: {message['subject']}")
+        self._messages_seen = len(messages)
+        newest = {message["problem_id"]: message for message in messages}.values()
         unread = [message for message in newest if message["status"] == "open" and message["id"] not in self._obeyed_messages]
         in_messages = {message["id"]: _advice(message["body"], next(iter(servers), "")) for message in unread}
         advice = {*in_messages.values(), *(_advice(line, name) for name, line in lines.items())} - {None}

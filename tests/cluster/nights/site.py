@@ -5,7 +5,6 @@ leave for the checker.
 from __future__ import annotations
 
 import contextlib
-import http.server
 import json
 import re
 from collections import Counter
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from lab import etcd, hubs
 from lab.fleet import Lab, each
+from lab.monitoring import Inbox
 from lab.real_packages import RealPackages
 from lab.stand_ins import Registry
 from lab.wait import Timeout, until
@@ -25,14 +25,12 @@ from .server import KIND, Server
 if TYPE_CHECKING:
     from .history import Setup
 
-WEBHOOK_PORT = 8090
 WINDOW = "/etc/lockkeeper/conf.d/zz-window.toml"
 
 
 class Site:
     def __init__(self, lab: Lab, setup: Setup, note: Callable[[str], None]) -> None:
         self.lab, self.setup, self.note = lab, setup, note
-        self.messages: list[dict] = []
         self.is_store_down = False
         # The packages that cannot be updated on a server, and its services that a person has stopped.
         self.held: Counter[tuple[str, str]] = Counter()
@@ -47,7 +45,7 @@ class Site:
         self.store_unit, self.store_port = ("etcd", etcd.PORT) if setup.store == "etcd" else ("lockkeeper-hub", 3333)
         self._registry = Registry(lab.dir, self.store)
         self.publisher = Publisher(lab, packages, self._registry, note)
-        self._webhook = self._serve_webhook()
+        self._inbox = Inbox(lab.net)
         self._join = self._start_store()
         self.servers = [Server(name, group) for name, group in setup.groups.items()]
         each(self.servers, self._set_up)
@@ -55,8 +53,12 @@ class Site:
             self.store.script(etcd.BACKUP if setup.store == "etcd" else "lockkeeper-hub backup /root/hub.tar")
 
     def close(self) -> None:
-        self._webhook.shutdown()
-        self._webhook.server_close()
+        self._inbox.close()
+
+    def messages(self) -> list[dict]:
+        """The messages about incidents so far, oldest first."""
+        received = (json.loads(body) for _, _, body in self._inbox.taken)
+        return [message for message in received if message["event"] not in ("test", "digest")]
 
     def running(self) -> list[Server]:
         return [server for server in self.servers if server.node.powered]
@@ -116,7 +118,7 @@ class Site:
 
     def _start_store(self) -> str:
         """Returns the command that sets a server up."""
-        webhook = f"--webhook http://{self.lab.net.address}:{WEBHOOK_PORT}/"
+        webhook = f"--webhook {Inbox.url}/hooks/nights"
         if self.setup.store == "hub":
             hubs.install(self.store, self.lab.deb)
             printed = hubs.run(self.store, "init", "--admin", "--address", self.store.address, *webhook.split())
@@ -130,23 +132,6 @@ class Site:
         later = datetime.now(UTC) + timedelta(hours=12)
         node.script(f"{self._join} {group} --updates {setup.updates} --reboot {setup.reboot} --window {later:%H}:00-{later:%H}:59")
         node.id = until("the agent answers", lambda: node.status()["node"], 30)
-
-    def _serve_webhook(self) -> http.server.ThreadingHTTPServer:
-        site = self
-
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                if message["event"] not in ("test", "digest"):
-                    site.messages.append(message)
-                    site.note(f"  message: {message['subject']}")
-                self.send_response(http.HTTPStatus.NO_CONTENT)
-                self.end_headers()
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        return self.lab.net.serve(Handler, WEBHOOK_PORT, "webhook")
 
 
 def _window(is_open: bool) -> str:
