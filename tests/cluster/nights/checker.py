@@ -71,7 +71,7 @@ class Checker:
             if changes or boots:
                 listed = ", ".join([f"{own.name} {own.old}→{own.new}" for own in changes] + ["a boot"] * boots)
                 self._site.note(f"  {server.name}: {listed}")
-            versions = [own.old for own in changes if own.name == NGINX] + [server.installed().get(NGINX, 0)]
+            versions = [own.old for own in changes if own.name == NGINX] + [server.packages().get(NGINX, 0)]
             if any(self._site.publisher.all[NGINX, number].fault is Fault.LATER for number in versions):
                 crashing.add(server.name)
             if server.name in touched:

@@ -158,7 +158,7 @@ class Run:
         self._report([Violation("progress", f"the servers do not come to rest: {phases}")])
 
     def _expects_more(self, verdicts: set[str], hurry: bool) -> bool:
-        releases = (self._site.publisher.all[NGINX, server.installed().get(NGINX, 0)] for server in self._site.running())
+        releases = (self._site.publisher.all[NGINX, server.packages().get(NGINX, 0)] for server in self._site.running())
         return (not hurry and bool(verdicts & WAITING_VERDICTS)) or any(release.fault is Fault.LATER for release in releases)
 
     def _report(self, violations: Iterable[Violation]) -> None:

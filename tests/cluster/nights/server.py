@@ -118,11 +118,14 @@ class Server:
         self.node.write(path, text)
         self.type("systemctl reload lockkeeperd")
 
+    def packages(self) -> dict[str, int]:
+        """The number of each package's release, if it is completely installed."""
+        versions = self.node.versions(PACKAGES) if self.node.boot_id else {}
+        return {name: number_of(version) for name, version in versions.items() if "(" not in version}
+
     def installed(self) -> dict[str, int]:
-        """The number of each release that is completely installed, or runs."""
-        if not self.node.boot_id:
-            return {}
-        found = {name: number_of(version) for name, version in self.node.versions(PACKAGES).items() if "(" not in version}
+        """The same, with the image that the shop's container has."""
+        found = self.packages()
         for shop in json.loads(self.ask("docker", "container", "inspect", "shop-web-1") or "[]"):
             found[SHOP] = int(shop["Config"]["Labels"]["version"])
         return found
