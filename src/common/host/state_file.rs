@@ -81,8 +81,9 @@ fn write_spare_and_swap(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".spare");
     let spare = path.with_file_name(name);
-    let mut file =
-        File::options().write(true).create(true).truncate(false).mode(0o640).open(&spare)?;
+    let open_spare =
+        || File::options().write(true).create(true).truncate(false).mode(0o640).open(&spare);
+    let mut file = open_spare()?;
     let allocated = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     // Pad with spaces, which JSON ignores. Truncating the file would give up its allocated blocks.
     let padded_len = if text.len() <= allocated {
@@ -103,7 +104,12 @@ fn write_spare_and_swap(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
         Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS) => fs::rename(&spare, path)?,
         exchanged => exchanged?,
     }
-    fsync_parent_dir(path)
+    fsync_parent_dir(path)?;
+    // The next write needs its space now: the disk may be full by then.
+    if !fs::metadata(&spare).is_ok_and(|old| old.len() >= text.len() as u64) {
+        let _ = open_spare().and_then(|mut next| next.write_all(&text));
+    }
+    Ok(())
 }
 
 /// Reserves some disk space in `dir`, which [`write`] releases when the disk is full.
@@ -270,10 +276,8 @@ mod tests {
     #[test]
     fn write_in_place_needs_no_new_disk_space() {
         let (dir, path) = temporary_state_path();
-        for text in ["one", "two", "three"] {
-            write_state_file_in_place(&path, &sample_document(text)).unwrap();
-            assert_eq!(read_document(&path), sample_document(text));
-        }
+        write_state_file(&path, &sample_document("of an older release")).unwrap();
+        write_state_file_in_place(&path, &sample_document("one")).unwrap();
         let files = || -> Vec<_> {
             let names = ["state.json", "state.json.spare"].map(|name| dir.path().join(name));
             let mut files: Vec<_> = names
@@ -286,7 +290,7 @@ mod tests {
         };
         let before = files();
         assert!(before.iter().all(|(_, size)| *size == MIN_SPARE_FILE_BYTES as u64), "{before:?}");
-        for text in ["four", &"x".repeat(MIN_SPARE_FILE_BYTES - 100), "five"] {
+        for text in ["two", &"x".repeat(MIN_SPARE_FILE_BYTES - 100), "three"] {
             write_state_file_in_place(&path, &sample_document(text)).unwrap();
             assert_eq!(read_document(&path), sample_document(text));
             assert_eq!(files(), before, "a file was created or changed its size");

@@ -12,6 +12,7 @@ use lockkeeper_config::{
     settings::{HookSettings, Settings},
 };
 use lockkeeper_core::{cycle::hook::HookPoint, error::format_error_chain};
+use lockkeeper_host::state_file;
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptSpec};
 use lockkeeper_workloads::container_images::journal::StartedUpdate;
 use tokio::time::Instant;
@@ -55,6 +56,8 @@ pub async fn run_hooks(
         }
         HookPoint::PreApply => {
             HookState::drain_started().write(&context.hooks_file)?;
+            // The last cycle may have used it up.
+            state_file::reserve_emergency_disk_space(context.layout.state_dir());
             runner.run_all(&cycle).await
         }
         HookPoint::PostBoot => {

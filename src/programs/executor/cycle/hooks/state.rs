@@ -52,7 +52,8 @@ impl HookState {
         if path.exists() && *self == Self::read(path) {
             return Ok(());
         }
-        state_file::write_state_file(path, self)
+        // A full disk must not keep a drained machine out of service.
+        state_file::write_state_file_in_place(path, self)
     }
 
     /// Returns the hook state at the start of a drain.
