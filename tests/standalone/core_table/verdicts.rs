@@ -386,6 +386,9 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
     assert_eq!(codes(&retrying), ["lock-store-unreachable", "retrying"]);
     let why = explain_agent_state(&retrying, &policy("web-1"), time_in_window()).verdict.text;
     assert_eq!(why, "cannot release the slot yet: etcd is gone");
+    retrying.phase = Phase::Confirming { job: job(None) };
+    let why = explain_agent_state(&retrying, &policy("web-1"), time_in_window()).verdict.text;
+    assert!(why.ends_with("; this has failed, and is repeated: etcd is gone"), "{why}");
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
     }
     let at = state.entered.wall;
     let job = state.phase.job().map(describe_job).unwrap_or_default();
-    let verdict = match &state.phase {
+    let mut verdict = match &state.phase {
         Phase::Steady => return idle_phase_verdict(state, policy, now),
         Phase::Queued { .. } => return queued_verdict(state, policy, &job, at),
         Phase::Probing { .. } => {
@@ -173,11 +173,11 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             Code::Undoing,
             reason.after(format!("rolling back to the previous {}: ", job.kind.noun())),
         ),
-        Phase::Releasing { .. } => match &state.task {
-            PhaseEffectStatus::Later { error, .. } if !error.is_empty() => {
+        Phase::Releasing { .. } => match last_failure_of_step(state) {
+            Some(error) => {
                 Verdict::new(Code::Releasing, format!("cannot release the slot yet: {error}"))
             }
-            _ => Verdict::new(Code::Releasing, "ending the cycle"),
+            None => Verdict::new(Code::Releasing, "ending the cycle"),
         },
         Phase::Failed { job, cause, reason, halted, .. } => {
             let next = describe_way_out_of_failure(state, policy, job, *cause, *halted);
@@ -185,7 +185,20 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             Verdict::new(Code::Failed, failure.and(format!("; {next}")))
         }
     };
+    // The login message, the list of machines and the messages have only this verdict.
+    if let Some(error) = last_failure_of_step(state)
+        && !matches!(state.phase, Phase::Releasing { .. } | Phase::Failed { .. })
+    {
+        verdict.text = verdict.text.and(format!("; this has failed, and is repeated: {error}"));
+    }
     verdict.with_start_time(at)
+}
+
+fn last_failure_of_step(state: &State) -> Option<&str> {
+    match &state.task {
+        PhaseEffectStatus::Later { error, .. } if !error.is_empty() => Some(error),
+        _ => None,
+    }
 }
 
 fn late_failure_verdict(state: &State) -> Option<Verdict> {
