@@ -271,8 +271,12 @@ fn determine_install_outcome(
         let reason = if errors.is_empty() { "apt changed nothing" } else { errors };
         return TransactionOutcome::Refused { reason: reason.to_owned() };
     }
-    // List the failed packages before the packages that only wait for them.
-    problems.sort_by_key(|sentence| !sentence.contains(" is half-"));
+    let has_failed = |sentence: &String| sentence.contains(" is half-");
+    if problems.iter().any(has_failed) {
+        // The packages that dpkg has not reached would push its error out of a short message.
+        problems.retain(|sentence| has_failed(sentence) || after.broken.contains(sentence));
+        problems.sort_by_key(|sentence| !has_failed(sentence));
+    }
     let mut reason =
         failure_reason::join_sentences_within_limit(&problems, MAX_PACKAGE_SUMMARY_BYTES);
     if !errors.is_empty() {
@@ -306,10 +310,12 @@ mod tests {
     fn an_incomplete_installation_has_failed_unless_dpkg_changed_nothing() {
         let unapplied = || vec!["a is at 1, not 2".to_owned()];
         let broken = dpkg_state(1, &["other 1 is triggers-pending"]);
+        let half = dpkg_state(1, &["b 2 is half-configured"]);
         let interrupted = DpkgState { is_interrupted: true, ..dpkg_state(1, &[]) };
         for (unapplied, after, errors, expected) in [
             (unapplied(), dpkg_state(0, &[]), "locked", "refused: locked"),
             (unapplied(), dpkg_state(1, &[]), "preinst", "failed: a is at 1, not 2 (preinst)"),
+            (unapplied(), half, "postinst", "failed: b 2 is half-configured (postinst)"),
             (vec![], broken, "", "failed: other 1 is triggers-pending"),
             (vec![], interrupted, "", "failed: dpkg was interrupted"),
         ] {
