@@ -190,7 +190,7 @@ pub(super) fn security_kept_back_verdict(state: &State) -> Option<Verdict> {
         0 => String::new(),
         more => format!("; and {more} more"),
     };
-    let text = format!("security updates are kept back: {entries}{more}");
+    let text = format!("security updates kept back: {entries}{more}");
     (!kept_back.is_empty())
         .then(|| Verdict::new(VerdictCode::SecurityWaits, text).with_start_time(since))
 }
