@@ -160,10 +160,12 @@ impl<'a> UserImages<'a> {
             account.ok_or("the user is not in workloads.users, or has no service manager")?;
         let settings =
             context.image_settings().unwrap_or_else(|| UserImageRules::default().settings());
-        let is_description = task == ImageTask::DescribeUpkeep;
-        let waiting = ChangeStore::load(context)?.waiting_images.remove(user);
+        let waiting = match task {
+            ImageTask::DescribeUpkeep => ChangeStore::load(context)?.waiting_images.remove(user),
+            _ => None,
+        };
         let rules = UserImageRules {
-            waiting: waiting.filter(|_| is_description).unwrap_or_default(),
+            waiting: waiting.unwrap_or_default(),
             allowed: allowed_container_images(context, &settings)?,
             pull: settings.containers.pull,
             update: settings.containers.update,
