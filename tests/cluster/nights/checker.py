@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
-from lab import terminal
-from lab.wait import Timeout, until
+from lab.wait import NoAnswer, Timeout, until
 
-from .administrator import login_line
+from . import claims
 from .clients import Client, Outage
-from .publisher import NGINX, PACKAGES, SHOP, Fault, Release
+from .publisher import NGINX, PACKAGES, REDIS, SHOP, Fault, Release
 from .server import FULL_DISK, Change, Server
 from .site import Site
 
@@ -33,6 +34,24 @@ LIMITS = {"MB on disk": 100, "files": 2000, "images": 6, "MB of the agent's memo
 class Violation:
     rule: str
     text: str
+
+
+@dataclass
+class Excuses:
+    """What events and people have done since the last morning. The sets have the names of servers."""
+
+    # Something on them was broken, so a failure may not be the update's.
+    broken: set[str] = field(default_factory=set)
+    # They may have been updated or booted.
+    changed: set[str] = field(default_factory=set)
+    # Their updates have had an obstacle.
+    blocked: set[str] = field(default_factory=set)
+    has_store_failed: bool = False
+
+    @property
+    def touched(self) -> set[str]:
+        """The servers that may be down."""
+        return self.broken | self.changed
 
 
 @dataclass(frozen=True)
@@ -58,8 +77,13 @@ class Checker:
         self.longest_wait = 0
         self.needless_rollbacks = 0
 
-    def judge_changes(self, touched: set[str], forbidden: str) -> Iterator[Violation]:
-        """Judges what has happened since the last call. Events or people have `touched` some servers.
+    def judge_command(self, server: Server, command: str, last_night: Excuses) -> Iterator[Violation]:
+        """The advice has stood for a whole night. If nothing was broken in that, only a data step may need a person."""
+        if command != f"rebootctl allow {REDIS}" and not (last_night.touched or last_night.blocked):
+            yield Violation("commands", f"nothing was broken, but the administrator had to run `{command}` on {server.name}")
+
+    def judge_changes(self, excuses: Excuses, forbidden: str) -> Iterator[Violation]:
+        """Judges what has happened since the last call.
 
         `forbidden`: why no cycle could begin in all that time, if there is a reason.
         """
@@ -74,36 +98,43 @@ class Checker:
             versions = [own.old for own in changes if own.name == NGINX] + [server.packages().get(NGINX, 0)]
             if any(self._site.publisher.all[NGINX, number].fault is Fault.LATER for number in versions):
                 crashing.add(server.name)
-            if server.name in touched:
-                continue
             # A version that fails later is rolled back at any time.
-            if forbidden and (upgrades or (boots and not undone)):
+            if forbidden and server.name not in excuses.changed and (upgrades or (boots and not undone)):
                 yield Violation("schedule", f"{server.name} was updated or rebooted during {forbidden}")
-            self.needless_rollbacks += bool(undone) and not any(self._site.publisher.all[own.name, own.old].fault for own in undone)
             for release in bad:
-                yield from self._judge_spread(server, release)
-        yield from self._judge_outages(touched | crashing)
+                yield from self._judge_spread(server, release, server.name in excuses.broken)
+            if undone and server.name not in excuses.touched:
+                self.needless_rollbacks += not any(self._site.publisher.all[own.name, own.old].fault for own in undone)
+        yield from self._judge_outages(excuses.touched | crashing)
         for name, client in self._clients.items():
             while client.lost_writes:
                 yield Violation("data", f"on {name}, {client.lost_writes.pop()}")
 
-    def judge_morning(self, blocked: set[str], touched: set[str], wanted: dict[str, Release]) -> Iterator[Violation]:
-        """`blocked`: the servers that had an obstacle tonight. `wanted`: what the archive had at the last check."""
-        patched = 0
+    def judge_morning(self, excuses: Excuses, wanted: dict[str, Release], fixes: list[Release]) -> Iterator[Violation]:
+        """`wanted` has what the archive had at the last check, and `fixes` its newest security fixes."""
+        lacking, down = [], []
         for server in self._site.running():
-            installed = server.installed()
+            installed, is_blocked = server.installed(), server.name in excuses.blocked
             missing = [own for name, own in wanted.items() if installed.get(name, -1) < own.number]
-            lacks_fix = [own for own in missing if own.is_fix and own.name != SHOP]
-            patched += not lacks_fix
-            yield from self._judge_waits(server, installed, missing, server.name in blocked)
-            if lacks_fix and server.name not in touched and server.node.explain()["verdict"]["code"] == "up-to-date":
-                yield Violation("claims", f"{server.name} says that it is up to date, and lacks {lacks_fix[0]}")
-            yield from self._judge_health(server)
+            yield from self._judge_waits(server, installed, missing, is_blocked)
+            if fix := next((own for own in fixes if installed.get(own.name, -1) < own.number), None):
+                lacking.append(server)
+                yield from _judge_claims(f"{server.name} lacks {fix}", partial(claims.denials_of_missing_fix, server, not is_blocked))
+            if not (dead := self._dead_services(server)):
+                self.accepted.discard(server.name)
+            elif server.name not in self.accepted:
+                down.append(server)
+                yield from _judge_claims(f"{', '.join(dead)} is down on {server.name}", partial(self._denials_of_outage, server))
             yield from self._judge_growth(server)
-        for server in self._site.running()[:1] if self._site.setup.store and not touched else []:
-            claim = re.search(r"(\d+) patched", terminal.without_colour(terminal.run(server.node, "nodes")))
-            if claim and int(claim[1]) > patched:
-                yield Violation("claims", f"`nodes` says {claim[0]}, but {patched} are")
+        # A report that cannot reach the store looks recent, because no time passes.
+        if self._site.setup.store and not excuses.has_store_failed and (lacking or down):
+            truth = f"{[own.name for own in lacking]} lack a fix, and {[own.name for own in down]} are down"
+            known = sum(server.name not in excuses.blocked for server in lacking)
+
+            def denials() -> list[str]:
+                return claims.denials_by_fleet(self._site, lacking, list(filter(self._dead_services, down)), known)
+
+            yield from _judge_claims(truth, denials)
 
     def _read_news(self, server: Server) -> tuple[list[Change], int]:
         (packages, images), before = server.changes(), self._progress[server.node.name]
@@ -113,13 +144,13 @@ class Checker:
     def _release_of(self, change: Change) -> Release:
         return self._site.publisher.all[change.name, change.new]
 
-    def _judge_spread(self, server: Server, release: Release) -> Iterator[Violation]:
+    def _judge_spread(self, server: Server, release: Release, is_broken: bool) -> Iterator[Violation]:
         """Nobody can keep a version that passes its health check from the next machine."""
         reached = self._reached[str(release)]
-        if reached - {server.node.name}:
-            yield Violation("bad version", f"{release} has reached {server.node.name} after {', '.join(reached)}")
-        if release.fault is not Fault.LATER:
-            reached.add(server.node.name)
+        if reached - {server.name}:
+            yield Violation("bad version", f"{release} has reached {server.name} after {', '.join(reached)}")
+        if release.fault is not Fault.LATER and not is_broken:
+            reached.add(server.name)
 
     def _judge_outages(self, excused: set[str]) -> Iterator[Violation]:
         since, self._judged = self._judged, time.monotonic()
@@ -143,22 +174,11 @@ class Checker:
             if (windows := self._free_windows[key]) == WINDOWS_FOR_A_FIX + converts * NIGHTS_TO_APPROVE:
                 yield Violation("progress", f"{server.name} lacks {waiting[name]} after {windows} windows without an obstacle")
 
-    def _judge_health(self, server: Server) -> Iterator[Violation]:
-        def dead() -> list[str]:
-            return [name for name in self._clients[server.name].dead_services() if (server.name, name) not in self._site.stopped]
+    def _dead_services(self, server: Server) -> list[str]:
+        return [name for name in self._clients[server.name].dead_services() if (server.name, name) not in self._site.stopped]
 
-        def is_reported() -> bool:
-            line = login_line(server)
-            return not dead() or (bool(line) and "Nothing to do" not in line and server.ask("rebootctl", "healthy") != "healthy")
-
-        if not dead():
-            self.accepted.discard(server.name)
-        elif server.name not in self.accepted:
-            try:
-                until("the outage is reported", is_reported, REPORT_SECONDS / 2, 2)
-            except Timeout:
-                claims = f"`healthy` says {server.ask('rebootctl', 'healthy')!r}, and the login line {login_line(server)!r}"
-                yield Violation("claims", f"{', '.join(dead())} is down on {server.name}, but {claims}")
+    def _denials_of_outage(self, server: Server) -> list[str]:
+        return claims.denials_of_outage(server) if self._dead_services(server) else []
 
     def _judge_growth(self, server: Server) -> Iterator[Violation]:
         sizes = server.ask("find", *OWN_DIRECTORIES, "-type", "f", "!", "-name", "ballast", "-printf", "%s\n").split()
@@ -169,6 +189,20 @@ class Checker:
         for (what, limit), amount in zip(LIMITS.items(), found, strict=True):
             if amount > limit:
                 yield Violation("growth", f"{server.name} has {amount} {what}")
+
+
+def _judge_claims(truth: str, read_denials: Callable[[], list[str]]) -> Iterator[Violation]:
+    denials = ["there is no answer"]
+
+    def is_admitted() -> bool:
+        with contextlib.suppress(OSError, NoAnswer):
+            denials[:] = read_denials()
+        return not denials
+
+    try:
+        until("the truth is told", is_admitted, REPORT_SECONDS / 2, 2)
+    except Timeout:
+        yield Violation("claims", f"{truth}, but {', and '.join(denials)}")
 
 
 def _covers(other: Outage, outage: Outage, notice: float) -> bool:

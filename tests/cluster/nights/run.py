@@ -11,7 +11,7 @@ from lab.fleet import Lab
 from lab.wait import PATIENCE, NoAnswer
 
 from .administrator import Administrator
-from .checker import Checker, Violation
+from .checker import Checker, Excuses, Violation
 from .clients import Client
 from .events import EVENTS, Blocks, Event, Target
 from .events.event import Steps
@@ -24,7 +24,7 @@ from .site import Site
 QUIET_SECONDS = {"steady": 4, "probing": 4, "failed": 10, "queued": 16, "leaving": 16, "releasing": 16}
 BUSY_VERDICTS = {"", "checking", "staging", "ready"}
 WAITING_VERDICTS = {"first-trial", "group-degraded"}
-LONGEST_NIGHT = 400
+LONGEST_NIGHT = 900
 # A waiting agent tries again, and a late crash is noticed, within half a minute.
 RETRY_SECONDS = CRASH_SECONDS + 30
 
@@ -55,9 +55,7 @@ class Run:
         clients = {server.name: closers.enter_context(contextlib.closing(Client(lab.net, server))) for server in self._site.servers}
         self._checker, self._administrator = Checker(self._site, clients), Administrator(self._site)
         self._ongoing: list[Ongoing] = []
-        # The servers that an event or a person has touched since the last morning, and those whose updates had an obstacle.
-        self._touched: set[str] = set()
-        self._blocked: set[str] = set()
+        self._excuses = Excuses()
 
     def run(self, keeps_going: bool) -> None:
         for night in range(1, self._history.nights + 1):
@@ -76,13 +74,14 @@ class Run:
                 return
 
     def _pass_day(self, night: int, entries: list[Entry]) -> None:
-        self._touched, self._blocked = set(), set()
+        last_night, self._excuses = self._excuses, Excuses()
         self._end_events(night)
         for own in self._ongoing:
             self._mark(own.event, own.server)
         for server, command in self._administrator.works():
+            self._report(self._checker.judge_command(server, command, last_night))
             if "rollback" in command or "reboot " in f"{command} " or "dpkg" in command:
-                self._touched.add(server.name)
+                self._touch(Target.SYSTEM, server)
             if "accept" in command:
                 self._checker.accepted.add(server.name)
             if "forget" in command:
@@ -93,11 +92,12 @@ class Run:
             self._begin(entry)
         self._site.check()
         self._wait_until_quiet([], hurry=True)
-        self._report(self._checker.judge_changes(self._touched, "the day"))
+        self._report(self._checker.judge_changes(self._excuses, "the day"))
 
     def _pass_night(self, strikes: list[Entry]) -> None:
         site, only_fixes = self._site, self._history.setup.updates == "security"
         wanted = {name: site.publisher.newest(name, only_fixes, served=True) for name in (*PACKAGES, SHOP)}
+        fixes = [site.publisher.newest(name, only_fixes=True, served=True) for name in PACKAGES]
         forbidden = ", ".join(site.forbidden)
         site.set_window(is_open=True)
         self._wait_until_quiet(strikes)
@@ -105,8 +105,8 @@ class Run:
         for entry in strikes:
             self._begin(entry)
         self._wait_until_quiet([], hurry=True)
-        self._report(self._checker.judge_changes(self._touched, forbidden))
-        self._report(self._checker.judge_morning(self._blocked, self._touched, wanted))
+        self._report(self._checker.judge_changes(self._excuses, forbidden))
+        self._report(self._checker.judge_morning(self._excuses, wanted, fixes))
 
     def _begin(self, entry: Entry) -> None:
         event, [server] = EVENTS[entry.event], [own for own in self._site.servers if own.name == entry.server]
@@ -125,18 +125,23 @@ class Run:
             if own.ends > night or not can_end:
                 continue
             self._note(f"  the end of {own.event.name}")
-            if own.event.target is Target.SERVER:
-                self._touched.add(own.server.name)
+            self._touch(own.event.target, own.server)
             if not _advance(own.steps):
                 self._ongoing.remove(own)
 
+    def _touch(self, target: Target, server: Server) -> None:
+        if target is Target.SERVER:
+            self._excuses.broken.add(server.name)
+        elif target is Target.SYSTEM:
+            self._excuses.changed.add(server.name)
+
     def _mark(self, event: Event, server: Server) -> None:
-        if event.target is Target.SERVER:
-            self._touched.add(server.name)
+        self._touch(event.target, server)
+        self._excuses.has_store_failed |= event.target is Target.STORE
         for other in self._site.servers:
             reach = {Blocks.NOBODY: False, Blocks.SERVER: other is server, Blocks.GROUP: other.group == server.group, Blocks.ALL: True}
             if reach[event.blocks]:
-                self._blocked.add(other.name)
+                self._excuses.blocked.add(other.name)
 
     def _wait_until_quiet(self, strikes: list[Entry], hurry: bool = False) -> None:
         """Begins, and removes, each of the `strikes` when its server has reached its phase."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import ssl
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -26,6 +27,11 @@ if TYPE_CHECKING:
     from .history import Setup
 
 WINDOW = "/etc/lockkeeper/conf.d/zz-window.toml"
+PAGE_PORT = 3334
+PAGE_OF_ETCD = """
+etcd.endpoints = ["{endpoint}"]
+view = {{ listen = "0.0.0.0:{port}", token_file = "/etc/lockkeeper-hub/viewers" }}
+"""
 
 
 class Site:
@@ -46,6 +52,7 @@ class Site:
         self._registry = Registry(lab.dir, self.store)
         self.publisher = Publisher(lab, packages, self._registry, note)
         self._inbox = Inbox(lab.net)
+        self._viewer_token = "the-token-of-a-viewer"
         self._join = self._start_store()
         self.servers = [Server(name, group) for name, group in setup.groups.items()]
         each(self.servers, self._set_up)
@@ -59,6 +66,17 @@ class Site:
         """The messages about incidents so far, oldest first."""
         received = (json.loads(body) for _, _, body in self._inbox.taken)
         return [message for message in received if message["event"] not in ("test", "digest")]
+
+    def page(self, path: str) -> str:
+        """Raises `OSError` unless the hub's page answers."""
+        tls = None
+        if self.setup.store == "hub":
+            tls = ssl.create_default_context(cafile=self.store.path("/etc/lockkeeper-hub/tls.crt"))
+            tls.verify_flags = ssl.VERIFY_X509_PARTIAL_CHAIN
+        status, body = self.lab.net.http(self.store.address, PAGE_PORT, path, timeout=30, tls=tls, token=self._viewer_token)
+        if status != 200:
+            raise OSError(f"the page answers {path} with {status}")
+        return body.decode()
 
     def running(self) -> list[Server]:
         return [server for server in self.servers if server.node.powered]
@@ -119,11 +137,18 @@ class Site:
     def _start_store(self) -> str:
         """Returns the command that sets a server up."""
         webhook = f"--webhook {Inbox.url}/hooks/nights"
+        if not self.setup.store:
+            return f"rebootctl init {webhook}"
+        hubs.install(self.store, self.lab.deb)
         if self.setup.store == "hub":
-            hubs.install(self.store, self.lab.deb)
             printed = hubs.run(self.store, "init", "--admin", "--address", self.store.address, *webhook.split())
+            [self._viewer_token] = re.findall(r"Password \(any name\): (\S+)", printed)
             return re.findall(r"^rebootctl join \S+$", printed, re.MULTILINE)[-1]
-        return f"rebootctl join --endpoint {self.lab.etcd.endpoints[0]} {webhook}" if self.setup.store else f"rebootctl init {webhook}"
+        endpoint = self.lab.etcd.endpoints[0]
+        self.store.write("/etc/lockkeeper-hub/hub.toml", PAGE_OF_ETCD.format(endpoint=endpoint, port=PAGE_PORT))
+        self.store.write("/etc/lockkeeper-hub/viewers", self._viewer_token, 0o640)
+        self.store.script("chgrp lockkeeper-hub /etc/lockkeeper-hub/viewers; systemctl restart lockkeeper-hub")
+        return f"rebootctl join --endpoint {endpoint} {webhook}"
 
     def _set_up(self, server: Server) -> None:
         server.install(self.lab, self._registry)

@@ -17,10 +17,14 @@ Action = Callable[[Site, Server], Steps | None]
 
 
 class Target(enum.Enum):
-    """What an event touches. It excuses the outages of a server that it touches."""
+    """What an event touches. It excuses the outages of a server that it touches.
+
+    `SYSTEM` is a server's versions or its power, so it also excuses updates and boots outside the window.
+    """
 
     PUBLISHER = enum.auto()
     SERVER = enum.auto()
+    SYSTEM = enum.auto()
     STORE = enum.auto()
     FLEET = enum.auto()
 

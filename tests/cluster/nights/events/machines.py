@@ -8,13 +8,13 @@ from ..site import Site
 from .event import Blocks, Steps, Target, event
 
 
-@event(Target.SERVER, Blocks.GROUP, mid_cycle=0.8)
+@event(Target.SYSTEM, Blocks.GROUP, mid_cycle=0.8)
 def power_is_cut(_: Site, server: Server) -> None:
     server.node.power_cut()
     server.switch_on()
 
 
-@event(Target.SERVER, Blocks.ALL)
+@event(Target.SYSTEM, Blocks.ALL)
 def is_switched_off(_: Site, server: Server) -> Steps:
     """It may have the first trial of a version, for which all groups wait."""
     server.node.power_cut()
@@ -71,7 +71,7 @@ def executor_is_killed(_: Site, server: Server) -> None:
     server.type("systemctl kill --signal=KILL lockkeeper-executor")
 
 
-@event(Target.SERVER, Blocks.ALL, mid_cycle=0)
+@event(Target.SYSTEM, Blocks.ALL, mid_cycle=0)
 def is_reinstalled(site: Site, server: Server) -> Steps:
     """The administrator clears up after it some days later."""
     if site.is_store_down or site.publisher.outages:

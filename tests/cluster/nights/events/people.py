@@ -13,13 +13,13 @@ from .event import Blocks, Steps, Target, event
 FREEZE = "/etc/lockkeeper/conf.d/freeze.toml"
 
 
-@event(Target.SERVER)
+@event(Target.SYSTEM)
 def apt_is_run_by_hand(site: Site, server: Server) -> None:
     good = [name for name in PACKAGES if name != REDIS and not site.publisher.newest(name, served=True).fault]
     server.type(f"{APT} update && {APT} install --only-upgrade {' '.join(good)}")
 
 
-@event(Target.SERVER, mid_cycle=0)
+@event(Target.SYSTEM, mid_cycle=0)
 def compose_is_run_by_hand(site: Site, server: Server) -> None:
     if not site.publisher.newest(SHOP).fault:
         server.type(f"cd {PROJECT}; docker compose pull && docker compose up --detach")
@@ -68,7 +68,7 @@ def docker_is_pruned(_: Site, server: Server) -> None:
     server.type("docker system prune --all --force")
 
 
-@event(Target.SERVER, Blocks.GROUP)
+@event(Target.SYSTEM, Blocks.GROUP)
 def is_rebooted_by_hand(_: Site, server: Server) -> None:
     server.node.stop()
     server.switch_on()
@@ -101,7 +101,7 @@ def halt(site: Site, server: Server) -> Steps:
             yield
 
 
-@event(Target.SERVER, Blocks.GROUP, mid_cycle=0)
+@event(Target.SYSTEM, Blocks.GROUP, mid_cycle=0)
 def update_is_rolled_back_by_hand(_: Site, server: Server) -> Steps:
     if not (answer := server.type("rebootctl rollback --yes --now --json")):
         return
