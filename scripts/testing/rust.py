@@ -23,10 +23,15 @@ SLOW_MODELS = (
     "lock_model::",
     "turn_model::",
 )
-# `make test-models` runs them. The system tests have the same searches with two nodes.
+# `make test-models` runs them. The system tests have like searches with fewer nodes or faults.
 SLOWEST_MODELS = (
+    "core_model::quarantine_scopes::third_node_does_not_install_what_two_slots_have_tried",
+    "core_model::scopes::bad_image_reaches_only_one_of_two_nodes",
     "core_model::scopes::bad_release_reaches_only_one_of_three_nodes",
     "core_model::scopes::three_nodes_survive_one_fault",
+    "core_model::scopes::three_nodes_with_two_slots_are_never_all_down",
+    "core_model::scopes::two_nodes_roll_back_on_request_one_at_a_time",
+    "core_model::scopes::two_nodes_survive_admin_interventions",
     "lock_model::three_nodes_in_two_groups_share_the_slots",
 )
 # `make test-long`, and `cargo test` by itself, go through a thousand rounds and search the models deeper.
