@@ -21,7 +21,6 @@ class Administrator:
         self._yesterday: set[tuple[str, str]] = set()
         self._obeyed_messages: set[str] = set()
         self._messages_seen = 0
-        self.typed: list[str] = []
 
     def works(self) -> Iterator[tuple[Server, str]]:
         """Yields each command that is typed, with its server."""
@@ -44,7 +43,6 @@ class Administrator:
         for name, command in sorted(commands.values()):
             answer = servers[name].type(f"printf 'y\\n\\n' | script -qc {shlex.quote(command)} /dev/null")
             self._site.note(f"  {name}$ {command}: {' '.join(answer.stdout.split())[-200:] if answer else 'no answer'}")
-            self.typed.append(command)
             yield servers[name], command
 
     def _is_open(self, message: dict) -> bool:

@@ -74,12 +74,17 @@ class Checker:
         self._windows: Counter[tuple[str, str]] = Counter()
         # The servers whose outage the administrator has accepted.
         self.accepted: set[str] = set()
+        self.commands: Counter[str] = Counter()
         self.longest_wait = 0
         self.needless_rollbacks = 0
 
     def judge_command(self, server: Server, command: str, last_night: Excuses) -> Iterator[Violation]:
         """The advice has stood for a whole night. If nothing was broken in that, only a data step may need a person."""
-        if command != f"rebootctl allow {REDIS}" and not (last_night.touched or last_night.blocked):
+        if command == f"rebootctl allow {REDIS}":
+            self.commands["commands for a data step"] += 1
+        elif last_night.touched or last_night.blocked:
+            self.commands["commands at a repair"] += 1
+        else:
             yield Violation("commands", f"nothing was broken, but the administrator had to run `{command}` on {server.name}")
 
     def judge_changes(self, excuses: Excuses, forbidden: str) -> Iterator[Violation]:

@@ -65,7 +65,7 @@ class Run:
             self._pass_day(night, [entry for entry in entries if entry.when == DAY])
             self._pass_night([entry for entry in entries if entry.when != DAY])
             self._result.figures = {
-                "commands": len(self._administrator.typed),
+                **self._checker.commands,
                 "messages": len(self._site.messages()),
                 "needless rollbacks": self._checker.needless_rollbacks,
                 "longest wait": self._checker.longest_wait,
