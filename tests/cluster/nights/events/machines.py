@@ -79,5 +79,5 @@ def is_reinstalled(site: Site, server: Server) -> Steps:
     old = site.reinstall(server)
     with site.holding([server], REDIS):
         yield
-    while site.setup.store and not server.type(f"rebootctl forget {old} || ! rebootctl nodes --json | grep {old}"):
+    while site.setup.store and not server.type(f"rebootctl forget {old} 2>&1 | grep -E 'no longer in|no machine is called'"):
         yield
