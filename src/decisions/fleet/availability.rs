@@ -4,6 +4,8 @@
 //! holder of a slot calls the roll before it is drained: the others look at their services again, and
 //! publish its token with the result.
 
+use std::collections::BTreeSet;
+
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
@@ -101,7 +103,18 @@ impl Member {
 /// Returns the machines that count for their groups.
 #[must_use]
 pub fn members_of(fleet: &Fleet, now: Timestamp) -> Vec<Member> {
-    fleet.machines.iter().filter_map(|(id, machine)| Member::new(id, machine, now)).collect()
+    let reporting = fleet.machines.values().filter(|machine| machine.silent_secs.is_none());
+    let names: BTreeSet<&str> = reporting.map(|machine| machine.record.name.as_str()).collect();
+    let member = |(id, machine): (&String, &FleetMachine)| {
+        let mut member = Member::new(id, machine, now)?;
+        if machine.silent_secs.is_some() && names.contains(machine.record.name.as_str()) {
+            let why =
+                "it does not report; a machine with its name does, so it may have been reinstalled";
+            member.availability.outage.iter_mut().for_each(|outage| outage.why = why.into());
+        }
+        Some(member)
+    };
+    fleet.machines.iter().filter_map(member).collect()
 }
 
 /// How the asking machine knows that a member's report is current.

@@ -104,6 +104,17 @@ fn more_than_half_of_a_group_stays_in_service() {
 }
 
 #[test]
+fn a_silent_machine_is_told_from_its_new_installation() {
+    let (mut fleet, _) = group_of("o.");
+    let why =
+        |fleet: &Fleet| members_of(fleet, wall(NOON)).remove(0).availability.outage.unwrap().why;
+    assert_eq!(why(&fleet), "it does not report");
+    let new = fleet.machines.get_mut("web-1").unwrap();
+    "web-0".clone_into(&mut Arc::make_mut(&mut new.record).name);
+    assert!(why(&fleet).ends_with("it may have been reinstalled"));
+}
+
+#[test]
 fn a_machine_shows_a_failure_at_once_and_a_start_only_if_it_lasts() {
     for (kind, age, is_shown) in [
         (OutageKind::Failure, 0, true),
