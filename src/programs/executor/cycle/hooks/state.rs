@@ -109,6 +109,7 @@ mod tests {
             .with_on_failure_hooks_done(&sample_failed_cycle_info("a"))
             .write(&path)
             .unwrap();
+        assert!(path.with_extension("json.spare").exists(), "the next write would need space");
         let mark = HookState::read(&path);
         assert!(mark.drained && mark.is_post_boot_due());
         assert!(
