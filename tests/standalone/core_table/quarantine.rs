@@ -9,8 +9,12 @@ use lockkeeper_core::{
         event::{EffectOutcome, Event},
         explain::explain_agent_state,
         policy::Policy,
-        quarantine::QuarantineReceipt,
-        state::{CycleOutcome, Job, LastCycle, Phase, PhaseEffectStatus, PreparationTask, State},
+        quarantine::{Blame, QuarantineReceipt},
+        recovery::{Recovery, WayOut},
+        state::{
+            CycleOutcome, FailureCause, Job, LastCycle, Phase, PhaseEffectStatus, PreparationTask,
+            State,
+        },
         step::step,
     },
     health::{Evidence, HealthReport},
@@ -348,5 +352,28 @@ fn the_versions_of_a_failed_machine_end_no_entry() {
         agent.send(superseded());
 
         assert_eq!(agent.state.quarantine.superseded.len(), usize::from(is_counted));
+    }
+}
+
+#[test]
+fn a_newer_version_of_the_suspect_is_the_way_out_after_a_data_step() {
+    for (suspect, expected) in [("package-0", WayOut::Update), ("other", WayOut::Repair)] {
+        let mut state = staged_state(now(NIGHT, 0));
+        state.quarantine.fleet = of_plan(1);
+        let entry = &mut state.quarantine.fleet.entries[0];
+        entry.versions.iter_mut().for_each(|own| own.packages = vec![suspect.to_owned()]);
+        let job = Job {
+            blame: Some(Blame { entry: entry.id.clone(), ..Blame::default() }),
+            converts: Some("its files".to_owned()),
+            ..job(Some(plan(1).id))
+        };
+        state.phase = Phase::Failed {
+            job,
+            cause: FailureCause::Health,
+            reason: "web.service is failed".into(),
+            halted: true,
+            healthy_since: None,
+        };
+        assert_eq!(Recovery::from_state(&state, &policy("web-1")).unwrap().way_out, expected);
     }
 }

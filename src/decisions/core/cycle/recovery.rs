@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     gate,
     policy::{Mode, Policy},
-    state::{FailureCause, Phase, State},
+    state::{FailureCause, Job, Phase, State},
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,8 @@ pub enum WayOut {
     Itself,
     RollBack,
     Reboot,
+    /// A newer version of what has failed is staged.
+    Update,
     #[default]
     #[serde(other)]
     Repair,
@@ -64,6 +66,7 @@ impl Recovery {
             {
                 WayOut::RollBack
             }
+            Phase::Failed { .. } if is_newer_version_staged(state, policy, job) => WayOut::Update,
             Phase::Failed { .. } => WayOut::Repair,
             Phase::Undoing { .. } if !job.is_rollback() => WayOut::Itself,
             _ if job.has_halted
@@ -78,4 +81,13 @@ impl Recovery {
         let entry = job.blame.as_ref().map(|blame| blame.entry.clone()).or_else(late_entry);
         Some(Self { way_out, ends_own_halt: gate::is_halt_temporary(job, policy), entry })
     }
+}
+
+fn is_newer_version_staged(state: &State, policy: &Policy, failed: &Job) -> bool {
+    let entry = failed.blame.as_ref().and_then(|blame| state.quarantine.entry(&blame.entry));
+    let mut suspects = entry.iter().flat_map(|entry| &entry.versions).flat_map(|own| &own.packages);
+    let is_staged = |name: &String| {
+        state.staged.iter().flat_map(|staged| &staged.plan.packages).any(|new| new.name == *name)
+    };
+    gate::recovery_job(state, policy, failed).is_some() && suspects.any(is_staged)
 }

@@ -304,6 +304,18 @@ impl<'a> Failure<'a> {
                 let advice = format!("Wait for the result: {} is recovering by itself", first.name);
                 return (NextStep { advice, ..NextStep::default() }, true);
             }
+            Some(WayOut::Update) if halted_groups.is_empty() => {
+                let advice = format!(
+                    "Repair that, or wait: {} installs a newer version in its next window",
+                    first.name
+                );
+                NextStep { advice, ..NextStep::default() }
+            }
+            Some(WayOut::Update) => resume_step(
+                fleet,
+                halted_groups,
+                "A newer version is staged. To let it be installed",
+            ),
             Some(WayOut::Repair) => {
                 run("Repair that. To go on although it stays so", "rebootctl accept")
             }

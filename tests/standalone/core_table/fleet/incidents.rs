@@ -89,6 +89,7 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
         (WayOut::RollBack, false, "run on a: rebootctl rollback --now && rebootctl resume"),
         (WayOut::Reboot, false, "run on a: rebootctl resume && systemctl reboot"),
         (WayOut::Itself, true, "run as an administrator: rebootctl unlock a"),
+        (WayOut::Update, true, "installed, run as an administrator: rebootctl resume --fleet"),
         (WayOut::Repair, false, "run on a: rebootctl accept"),
     ] {
         add_machine(&mut fleet, "a", |report| {
