@@ -74,13 +74,15 @@ class Checker:
         self._windows: Counter[tuple[str, str]] = Counter()
         # The servers whose outage the administrator has accepted.
         self.accepted: set[str] = set()
+        # The servers whose Redis has failed after it has converted its data. Only a newer version helps them.
+        self._stranded: set[str] = set()
         self.commands: Counter[str] = Counter()
         self.longest_wait = 0
         self.needless_rollbacks = 0
 
     def judge_command(self, server: Server, command: str, last_night: Excuses) -> Iterator[Violation]:
         """The advice has stood for a whole night. If nothing was broken in that, only a data step may need a person."""
-        if command == f"rebootctl allow {REDIS}":
+        if command == f"rebootctl allow {REDIS}" or self._stranded:
             self.commands["commands for a data step"] += 1
         elif last_night.touched or last_night.blocked:
             self.commands["commands at a repair"] += 1
@@ -103,6 +105,12 @@ class Checker:
             versions = [own.old for own in changes if own.name == NGINX] + [server.packages().get(NGINX, 0)]
             if any(self._site.publisher.all[NGINX, number].fault is Fault.LATER for number in versions):
                 crashing.add(server.name)
+            for change in (own for own in changes if own.name == REDIS):
+                old, new = self._site.publisher.all[REDIS, change.old], self._release_of(change)
+                if new.fault and new.series > old.series:
+                    self._stranded.add(server.name)
+                elif not new.fault:
+                    self._stranded.discard(server.name)
             # A version that fails later is rolled back at any time.
             if forbidden and server.name not in excuses.changed and (upgrades or (boots and not undone)):
                 yield Violation("schedule", f"{server.name} was updated or rebooted during {forbidden}")
@@ -169,6 +177,9 @@ class Checker:
 
     def _judge_waits(self, server: Server, installed: dict[str, int], missing: list[Release], is_blocked: bool) -> Iterator[Violation]:
         waiting = {own.name: own for own in missing if not self._site.publisher.newest(own.name).fault and not own.fault}
+        # Its halt ends like a data step, with a command, once a good version is out.
+        is_halted = any(own.name in self._stranded and own.group == server.group for own in self._site.servers)
+        is_blocked |= is_halted and bool(self._site.publisher.newest(REDIS).fault)
         for name in (*PACKAGES, SHOP):
             key = (server.name, name)
             is_free = name in waiting and not is_blocked and not self._site.held[key]
@@ -176,7 +187,7 @@ class Checker:
             self._windows[key] = self._windows[key] + 1 if name in waiting else 0
             self.longest_wait = max(self.longest_wait, self._windows[key])
             converts = name in waiting and waiting[name].series > self._site.publisher.all[name, installed.get(name, 0)].series
-            if (windows := self._free_windows[key]) == WINDOWS_FOR_A_FIX + converts * NIGHTS_TO_APPROVE:
+            if (windows := self._free_windows[key]) >= WINDOWS_FOR_A_FIX + (converts or is_halted) * NIGHTS_TO_APPROVE:
                 yield Violation("progress", f"{server.name} lacks {waiting[name]} after {windows} windows without an obstacle")
 
     def _dead_services(self, server: Server) -> list[str]:
