@@ -27,11 +27,11 @@ class Administrator:
         self._obeyed_messages: set[str] = set()
         self._messages_seen = 0
 
-    def works(self) -> Iterator[tuple[Server, str]]:
+    def works(self, has_repaired: bool) -> Iterator[tuple[Server, str]]:
         """Yields each command that is typed, with its server."""
         servers = {server.name: server for server in self._site.running()}
         advice = self._read(servers)
-        if self._yesterday & set(advice.values()):
+        if has_repaired and self._yesterday & set(advice.values()):
             # A repair may be only seconds old. The rest of a day would give lockkeeper the time to notice it.
             self._site.check()
             time.sleep(NOTICE_SECONDS)

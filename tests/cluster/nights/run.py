@@ -75,10 +75,11 @@ class Run:
 
     def _pass_day(self, night: int, entries: list[Entry]) -> None:
         last_night, self._excuses = self._excuses, Excuses()
+        ongoing = len(self._ongoing)
         self._end_events(night)
         for own in self._ongoing:
             self._mark(own.event, own.server)
-        for server, command in self._administrator.works():
+        for server, command in self._administrator.works(has_repaired=len(self._ongoing) < ongoing):
             self._report(self._checker.judge_command(server, command, last_night))
             if "rollback" in command or "reboot " in f"{command} " or "dpkg" in command:
                 self._touch(Target.SYSTEM, server)

@@ -43,6 +43,8 @@ class Site:
         self.stopped: set[tuple[str, str]] = set()
         # The reasons why no cycle may begin.
         self.forbidden: set[str] = set()
+        # The ids that reinstalled servers have had.
+        self.replaced: list[str] = []
 
         packages = RealPackages(KIND, lab.say)
         lab.repo.pose_as_debian(packages.suite)
@@ -93,6 +95,7 @@ class Site:
         """Returns the id that the server has had."""
         old = server.node
         old.close()
+        self.replaced.append(old.id)
         # `init` refuses a window that a later file overrides.
         server.settings.pop(WINDOW, None)
         if self.publisher.newest(SHOP).fault:

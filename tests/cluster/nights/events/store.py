@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+
+from lab.wait import Timeout, until
+
 from ..server import Server
 from ..site import Site
 from .event import Blocks, Steps, Target, event
@@ -10,6 +15,7 @@ PROXY = """
 events {{}}
 http {{ server {{ listen {listen}; return 502; }} }}
 """
+NIGHTS_TO_FORGET = 2
 HUB_TLS = "ssl; ssl_certificate /etc/lockkeeper-hub/tls.crt; ssl_certificate_key /etc/lockkeeper-hub/tls.key"
 
 
@@ -40,7 +46,21 @@ def proxy_fails(site: Site, _: Server) -> Steps:
 
 
 @event(Target.STORE, Blocks.ALL)
-def store_is_restored(site: Site, _: Server) -> None:
-    """From the backup that was made when the fleet was new."""
-    if not site.is_store_down:
-        site.restore_store()
+def store_is_restored(site: Site, server: Server) -> Steps:
+    """From the backup that was made when the fleet was new. It lasts while that has a machine too many, for some nights."""
+    if site.is_store_down:
+        return
+    site.restore_store()
+    if not site.replaced:
+        return
+
+    def states_of_replaced() -> set[str]:
+        machines = json.loads(server.ask("rebootctl", "nodes", "--json") or "{}")
+        return {machines[old]["service"] for old in site.replaced if old in machines}
+
+    yield
+    with contextlib.suppress(Timeout):
+        until("the replaced machines count as silent", lambda: states_of_replaced() <= {"not-heard"}, 600, 10)
+    for _ in range(NIGHTS_TO_FORGET):
+        if states_of_replaced():
+            yield
