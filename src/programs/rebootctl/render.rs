@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use lockkeeper_api::agent::{AcceptedFailuresDoc, AgentStatusDoc, LockGroupDoc};
 use lockkeeper_core::{
     cycle::{explain::AgentExplanation, progress::UpdateTaskProgress, verdict::Verdict},
-    lock::history::LockHistoryEntry,
+    lock::{author::Author, history::LockHistoryEntry},
     reboot::stale::{StaleUnitAction, StaleUnitsReport},
     text::{
         ControlCharReplacement, counted, format_time_ago, format_utc, sanitize_to_one_line,
@@ -70,6 +70,10 @@ pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> S
         let (by, reason) =
             (sanitize_to_one_line(&halt.by.to_string()), sanitize_to_one_line(&halt.reason));
         let _ = write!(text, "\nHALTED by {by} {}: {reason}\n", format_time_ago(halt.since, now));
+        // Its reason says what ends it.
+        if halt.by == Author::Hub {
+            continue;
+        }
         let until = halt.expires.map(|at| format!("{at} or ")).unwrap_or_default();
         let _ = if lock.more_halts.is_empty() {
             writeln!(text, "  no machine gets a slot until {until}`{resume}`")
