@@ -4,8 +4,6 @@
 //! holder of a slot calls the roll before it is drained: the others look at their services again, and
 //! publish its token with the result.
 
-use std::collections::BTreeSet;
-
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
@@ -103,8 +101,7 @@ impl Member {
 /// Returns the machines that count for their groups.
 #[must_use]
 pub fn members_of(fleet: &Fleet, now: Timestamp) -> Vec<Member> {
-    let reporting = fleet.machines.values().filter(|machine| machine.silent_secs.is_none());
-    let names: BTreeSet<&str> = reporting.map(|machine| machine.record.name.as_str()).collect();
+    let names = fleet.reporting_names();
     let member = |(id, machine): (&String, &FleetMachine)| {
         let mut member = Member::new(id, machine, now)?;
         if machine.silent_secs.is_some() && names.contains(machine.record.name.as_str()) {

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use lockkeeper_conditions::condition::Claim;
 use lockkeeper_core::{
     cycle::{recovery::Recovery, state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
-    lock::semaphore::{GroupViews, LockSlotHolder},
+    lock::semaphore::{GroupHalt, GroupViews, LockSlotHolder},
     quarantine::{Quarantine, QuarantineEntry},
     reason::Reason,
     text,
@@ -78,6 +78,22 @@ pub struct FleetMachine {
 }
 
 impl Fleet {
+    /// Shows every group with `halt`, also one that has no lock yet.
+    pub fn halt_all_groups(&mut self, halt: &GroupHalt) {
+        for group in self.machines.values().flat_map(FleetMachine::groups) {
+            self.groups.entry(group.clone()).or_default();
+        }
+        for view in self.groups.values_mut() {
+            view.slots = view.slots.with_halt(halt.clone());
+        }
+    }
+
+    /// Returns the names of the machines that are not silent.
+    pub(crate) fn reporting_names(&self) -> BTreeSet<&str> {
+        let reporting = self.machines.values().filter(|machine| machine.silent_secs.is_none());
+        reporting.map(|machine| machine.record.name.as_str()).collect()
+    }
+
     /// Returns what one machine knows: its `record`, its `groups`, and the `entries` that concern it.
     #[must_use]
     pub fn of_one<'a>(

@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper_core::lock::{overdue::OverdueHolderTracker, semaphore::GroupViews};
+use lockkeeper_core::lock::{
+    overdue::OverdueHolderTracker,
+    semaphore::{GroupHalt, GroupViews},
+};
 use lockkeeper_fleet::{messages::outbox::NotificationOutbox, overview::Fleet};
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::time::Instant;
@@ -34,13 +37,16 @@ impl FleetPoller {
         store: &SlotStore,
         by: &str,
         outbox: &NotificationOutbox,
+        hub_halt: Option<GroupHalt>,
     ) -> Result<Option<Fleet>, LockStoreError> {
         let mut views = store.view_all_groups().await?;
         store.mark_overdue(&mut views, &mut self.overdue, &by.into()).await?;
-        let unchanged = self
-            .last_full_read
-            .as_ref()
-            .filter(|(known, _)| *known == halts_and_overdue_holders(&views, outbox));
+        let alarms = |views: &GroupViews| {
+            let mut alarms = halts_and_overdue_holders(views, outbox);
+            alarms.extend(hub_halt.iter().map(|halt| (String::new(), halt.since)));
+            alarms
+        };
+        let unchanged = self.last_full_read.as_ref().filter(|(known, _)| *known == alarms(&views));
         if unchanged.is_some_and(|(_, due)| Instant::now() < *due) {
             return Ok(None);
         }
@@ -53,9 +59,11 @@ impl FleetPoller {
             Some(_) if has_failure => READ_INTERVAL_AFTER_FAILURE,
             Some(_) => FULL_FLEET_READ_INTERVAL,
         };
-        let fleet = store.read_fleet().await?;
-        self.last_full_read =
-            Some((halts_and_overdue_holders(&fleet.groups, outbox), Instant::now() + pause));
+        let mut fleet = store.read_fleet().await?;
+        self.last_full_read = Some((alarms(&fleet.groups), Instant::now() + pause));
+        if let Some(halt) = &hub_halt {
+            fleet.halt_all_groups(halt);
+        }
         Ok(Some(fleet))
     }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use lockkeeper_config as config;
+use lockkeeper_core::lock::semaphore::GroupHalt;
 use lockkeeper_fleet::{
     incidents::find_incidents,
     messages::{
@@ -19,7 +20,10 @@ use lockkeeper_fleet::{
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{DocumentDir, LockStoreError, SlotStore};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tracing::{debug, info, warn};
 
 use super::{
@@ -46,6 +50,8 @@ pub struct NotificationSender {
     pub name: String,
     /// An agent's own documents, for a digest about its machine alone.
     pub own_documents: Option<DocumentDir>,
+    /// The halt of a hub that has lost data, which is not in the store.
+    pub hub_halt: watch::Receiver<Option<GroupHalt>>,
 }
 
 /// The state that a sender keeps for as long as it holds the right to send.
@@ -116,7 +122,9 @@ impl NotificationSender {
                     .await?,
             ),
             store => {
-                Box::pin(state.poller.poll_fleet(store, &self.name, &state.lease.outbox)).await?
+                let halt = self.hub_halt.borrow().clone();
+                Box::pin(state.poller.poll_fleet(store, &self.name, &state.lease.outbox, halt))
+                    .await?
             }
         };
         if let Some(mut fleet) = fleet {

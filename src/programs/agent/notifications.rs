@@ -37,6 +37,7 @@ pub(super) async fn run_notification_sender(
             outbox_file: state_dir.join(NOTIFICATION_OUTBOX_FILE),
             own_documents: Some(configured::own_documents(&state_dir)),
             name: initial.name.clone(),
+            hub_halt: watch::channel(None).1,
         };
         let needs_restart = |now: &AgentSnapshot| {
             now.settings.notify != initial.settings.notify

@@ -15,7 +15,10 @@ use lockkeeper_lock::{
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use lockkeeper_notify::{DeliveryClient, NoTransportConfigured, NotificationSender, current_alarm};
+use tokio::sync::watch;
 use tracing::debug;
+
+use crate::recovery::{HubState, Recovery};
 
 const OVERDUE_HOLDER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -47,12 +50,14 @@ pub fn spawn_background_tasks(hub: &HubSettings, store: &SlotStore) {
     if hub.notification_outbox_path().is_none() && hub.view.is_none() {
         return;
     }
+    let halt = watch::Sender::new(None);
     let mut sender = Some(NotificationSender {
         store: store.clone(),
         delivery: notification_delivery_client(hub),
         outbox_file: hub.embedded_path.with_extension("outbox.json"),
         name: Author::Hub.into(),
         own_documents: None,
+        hub_halt: halt.subscribe(),
     });
     let (store, expected) = (store.clone(), hub.expected);
     let mut watch = OverdueWatch::resume(hub.embedded_path.with_extension("holders.json"));
@@ -60,6 +65,9 @@ pub fn spawn_background_tasks(hub: &HubSettings, store: &SlotStore) {
         loop {
             if let Err(error) = watch.mark_overdue_holders(&store, expected).await {
                 debug!("cannot check for overdue holders: {error}");
+            }
+            if let Ok((state, _)) = store.read_value::<HubState>().await {
+                halt.send_replace(state.recovery.as_ref().map(Recovery::as_halt));
             }
             // Only now, so that the first ping knows of machines that became overdue meanwhile.
             if let Some(sender) = sender.take() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lockkeeper_core::lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name};
 use lockkeeper_fleet::{
     documents::DOCUMENTS_PER_REQUEST,
-    overview::{Fleet, FleetMachine, HubWarning},
+    overview::{Fleet, HubWarning},
     record::{HubContact, RelayedRecord},
 };
 use lockkeeper_host::clock;
@@ -109,12 +109,8 @@ impl FleetLockRequestHandler {
     /// Adds what only the hub knows: the clients that wait without a ticket, and its own halt.
     pub(super) async fn complete_fleet(&self, fleet: &mut Fleet) {
         self.room.extend_queues(&mut fleet.groups);
-        let Ok(Some(recovery)) = self.losses.recovery().await else { return };
-        for group in fleet.machines.values().flat_map(FleetMachine::groups) {
-            fleet.groups.entry(group.clone()).or_default();
-        }
-        for view in fleet.groups.values_mut() {
-            view.slots = view.slots.with_halt(recovery.as_halt());
+        if let Ok(Some(recovery)) = self.losses.recovery().await {
+            fleet.halt_all_groups(&recovery.as_halt());
         }
     }
 

@@ -12,6 +12,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_fleet::record::{NodeUpdateStatus, SecurityWait};
 use lockkeeper_http::{HttpClientOptions, build_single_server_client};
+use lockkeeper_hub::manage::backup::{Backup, write_backup};
 use lockkeeper_lock::NodeRecord;
 use proptest::{
     prelude::{Strategy as _, any},
@@ -262,4 +263,21 @@ async fn a_self_signed_certificate_is_trusted_as_ca_file_for_its_own_name() {
             "{host}: {response:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_restored_hub_sends_a_message_about_its_halt() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = start_hub(&write_config(dir.path(), ""));
+    lock(&hub.1, "a", "web").await;
+    drop(hub);
+    let ((hook, url), file) = (listener_and_url().await, dir.path().join("backup.tar"));
+    let webhook = write_setting_file(dir.path(), "notify.webhook_url_file", &url);
+    let config = write_config(dir.path(), &format!("notify.digest = \"off\"\n{webhook}"));
+    write_backup(&config, &file).unwrap();
+    let owner = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    Backup::check(&file, &config).unwrap().restore(owner).await.unwrap();
+    let _hub = start_hub(&config);
+    let (_, message) = receive(&hook, 200).await;
+    assert!(message.contains("are halted by the hub"), "{message}");
 }

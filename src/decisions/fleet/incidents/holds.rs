@@ -74,15 +74,20 @@ pub(super) fn tell_deliberate_holds(fleet: &Fleet) -> impl Iterator<Item = Incid
     }
     let halts = halts.into_iter().map(|all| {
         let (halt, groups) = (all[0].1, all.iter().map(|(group, _)| *group).collect::<Vec<_>>());
-        let step = match halt.expires {
+        // A store that has lost data waits for every machine, also for one that only its backup still has.
+        let is_after_loss = matches!(halt.by, Author::Hub | Author::Agents);
+        let silent =
+            fleet.machines.iter().find(|(_, own)| is_after_loss && own.silent_secs.is_some());
+        let step = match (silent, halt.expires) {
+            (Some((id, own)), _) => NextStep::past_missing_machine(fleet, id, &own.record.name),
             _ if halt.by == Author::Hub => NextStep::run(
                 fleet,
                 &["the hub"],
                 "To see which machines it waits for",
                 "lockkeeper-hub status",
             ),
-            Some(at) => NextStep::nothing(&format!("the halt ends at {at:.0}")),
-            None => resume_step(fleet, &groups, "To let the updates go on"),
+            (None, Some(at)) => NextStep::nothing(&format!("the halt ends at {at:.0}")),
+            (None, None) => resume_step(fleet, &groups, "To let the updates go on"),
         };
         Incident {
             headline: format!("Updates{} are halted by {}", of_groups(fleet, &groups), halt.by),

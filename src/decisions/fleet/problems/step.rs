@@ -81,7 +81,12 @@ impl NextStep {
     pub(crate) fn past_missing_machine(fleet: &Fleet, id: &str, name: &str) -> Self {
         let operand = shell_operand(id);
         if fleet.machines.get(id).is_some_and(|machine| machine.silent_secs.is_some()) {
-            let advice = format!("Start {name}, or its agent. If it is gone for good");
+            let has_successor = fleet.reporting_names().contains(name);
+            let advice = if has_successor {
+                format!("Another {name} reports. If that has replaced the silent one")
+            } else {
+                format!("Start {name}, or its agent. If it is gone for good")
+            };
             return Self::run(fleet, &[], &advice, format!("rebootctl forget {operand}"))
                 .with_button("forget");
         }

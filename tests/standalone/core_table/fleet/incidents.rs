@@ -16,7 +16,7 @@ use lockkeeper_core::{
 use lockkeeper_doctor::problems::add_incident_findings;
 use lockkeeper_fleet::{
     incidents::{advise_on_problems, find_incidents},
-    overview::Fleet,
+    overview::{Fleet, FleetMachine},
     record::{NodeUpdateStatus, SecurityWait},
 };
 use support::builders::{NOON, wall};
@@ -324,4 +324,22 @@ fn a_failed_reboot_is_no_failed_update() {
     web_group(&mut fleet).slots.halt = Some(halt("a", NOON));
 
     assert!(told(&fleet)[0].starts_with("A cycle failed on a"), "{:?}", told(&fleet));
+}
+
+#[test]
+fn a_restored_store_names_the_machine_that_it_waits_for() {
+    for (by, without_it) in
+        [("the hub", "lockkeeper-hub status"), ("the agents", "rebootctl resume --group=web")]
+    {
+        let mut fleet = Fleet::default();
+        add_machine(&mut fleet, "a", |_| {});
+        web_group(&mut fleet).slots.halt = Some(halt(by, NOON));
+        assert!(told(&fleet)[0].ends_with(without_it), "{:?}", told(&fleet));
+
+        let old = FleetMachine { silent_secs: Some(600), ..fleet.machines["a"].clone() };
+        fleet.machines.insert("old".to_owned(), old);
+        let step = "Another a reports. If that has replaced the silent one, run as an administrator: \
+            rebootctl forget old";
+        assert!(told(&fleet)[0].ends_with(step), "{:?}", told(&fleet));
+    }
 }
