@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 /// Interval between reads of all node records while the halts and overdue holders are unchanged.
 const FULL_FLEET_READ_INTERVAL: Duration = Duration::from_secs(300);
-/// That interval while a machine of a halted group holds a slot: it is about to be back, or down.
+/// That interval while a machine of a halted group holds a slot: it is about to be back, or down. Also while a
+/// hub waits for its machines: the next step changes when one of them turns out to be silent.
 const READ_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(20);
 
 /// Polls the lock store, and remembers enough of the last poll to detect changes.
@@ -56,7 +57,7 @@ impl FleetPoller {
             views.values().any(|view| view.slots.halt.is_some() && !view.slots.holders.is_empty());
         let pause = match unchanged {
             None => Duration::ZERO,
-            Some(_) if has_failure => READ_INTERVAL_AFTER_FAILURE,
+            Some(_) if has_failure || hub_halt.is_some() => READ_INTERVAL_AFTER_FAILURE,
             Some(_) => FULL_FLEET_READ_INTERVAL,
         };
         let mut fleet = store.read_fleet().await?;

@@ -273,7 +273,10 @@ async fn a_restored_hub_sends_a_message_about_its_halt() {
     drop(hub);
     let ((hook, url), file) = (listener_and_url().await, dir.path().join("backup.tar"));
     let webhook = write_setting_file(dir.path(), "notify.webhook_url_file", &url);
-    let config = write_config(dir.path(), &format!("notify.digest = \"off\"\n{webhook}"));
+    let config = dir.path().join("etc/hub.toml");
+    fs::create_dir(dir.path().join("etc")).unwrap();
+    fs::rename(write_config(dir.path(), &format!("notify.digest = \"off\"\n{webhook}")), &config)
+        .unwrap();
     write_backup(&config, &file).unwrap();
     let owner = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     Backup::check(&file, &config).unwrap().restore(owner).await.unwrap();
