@@ -102,15 +102,11 @@ class Checker:
             if changes or boots:
                 listed = ", ".join([f"{own.name} {own.old}→{own.new}" for own in changes] + ["a boot"] * boots)
                 self._site.note(f"  {server.name}: {listed}")
-            versions = [own.old for own in changes if own.name == NGINX] + [server.packages().get(NGINX, 0)]
+            installed = server.packages()
+            versions = [own.old for own in changes if own.name == NGINX] + [installed.get(NGINX, 0)]
             if any(self._site.publisher.all[NGINX, number].fault is Fault.LATER for number in versions):
                 crashing.add(server.name)
-            for change in (own for own in changes if own.name == REDIS):
-                old, new = self._site.publisher.all[REDIS, change.old], self._release_of(change)
-                if new.fault and new.series > old.series:
-                    self._stranded.add(server.name)
-                elif not new.fault:
-                    self._stranded.discard(server.name)
+            self._note_failed_conversion(server, changes, installed)
             # A version that fails later is rolled back at any time.
             if forbidden and server.name not in excuses.changed and (upgrades or (boots and not undone)):
                 yield Violation("schedule", f"{server.name} was updated or rebooted during {forbidden}")
@@ -153,6 +149,14 @@ class Checker:
         (packages, images), before = server.changes(), self._progress[server.node.name]
         self._progress[server.node.name] = Progress(len(packages), len(images), server.node.boots)
         return packages[before.packages :] + images[before.images :], server.node.boots - before.boots
+
+    def _note_failed_conversion(self, server: Server, changes: list[Change], installed: dict[str, int]) -> None:
+        releases = self._site.publisher.all
+        steps = ((releases[REDIS, own.old], releases[REDIS, own.new]) for own in changes if own.name == REDIS)
+        if any(new.fault and new.series > old.series for old, new in steps):
+            self._stranded.add(server.name)
+        if REDIS in installed and not releases[REDIS, installed[REDIS]].fault:
+            self._stranded.discard(server.name)
 
     def _release_of(self, change: Change) -> Release:
         return self._site.publisher.all[change.name, change.new]
