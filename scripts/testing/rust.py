@@ -23,7 +23,7 @@ SLOW_MODELS = (
     "lock_model::",
     "turn_model::",
 )
-# `make test-models` runs them. The system tests have like searches with fewer nodes or faults.
+# `make test-models` runs them. The system tests have similar searches with fewer nodes or faults.
 SLOWEST_MODELS = (
     "core_model::quarantine_scopes::third_node_does_not_install_what_two_slots_have_tried",
     "core_model::scopes::bad_image_reaches_only_one_of_two_nodes",
