@@ -50,7 +50,7 @@ pub fn shows_machine_fault(text: &str) -> bool {
 /// Returns whether dpkg says in `text` that it cannot get rid of a package's installed version: the `prerm`
 /// scripts of both versions fail, or one of its files is immutable.
 pub(crate) fn shows_stuck_package(text: &str) -> bool {
-    ["pre-removal script", "prerm maintainer script", "unable to make backup link"]
+    ["pre-removal script", "prerm maintainer script", "new version: Operation not permitted"]
         .iter()
         .any(|message| text.contains(message))
 }
@@ -201,5 +201,17 @@ fn parse_journal_line(line: &str) -> Option<(&str, &str)> {
             Some((program, text))
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_immutable_file_makes_a_package_stuck_and_a_full_disk_does_not() {
+        let step = "unable to make backup link of './usr/sbin/nginx' before installing new version";
+        assert!(shows_stuck_package(&format!("{step}: Operation not permitted")));
+        assert!(!shows_stuck_package(&format!("{step}: No space left on device")));
     }
 }
