@@ -107,7 +107,7 @@ pub fn condition_of_unit(
     if let Some(why) = describe_failure(unit, events, (Timestamp::MIN, now)) {
         Some(Condition::Failed(why))
     } else if unit.has_load_error() && unit.active == "inactive" {
-        Some(Condition::Failed(format!("{} cannot be loaded ({})", unit.name, unit.load)))
+        Some(Condition::Failed(unit.describe_load_error()))
     } else if unit.is_awaiting_restart() {
         // A worker may exit by design, and be started again.
         let text = format!("{} has crashed, and waits for its restart", unit.name);

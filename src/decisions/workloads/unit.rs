@@ -156,6 +156,10 @@ impl SystemdUnit {
         LOAD_ERRORS.contains(&self.load.as_str())
     }
 
+    pub(crate) fn describe_load_error(&self) -> String {
+        format!("{} cannot be loaded ({})", self.name, self.load)
+    }
+
     /// Returns whether the unit is running and reloading its configuration.
     fn is_reloading(&self) -> bool {
         matches!(self.active.as_str(), "reloading" | "refreshing")

@@ -82,9 +82,7 @@ impl ObservedWorkloads {
             "active" | "reloading" | "refreshing" => WorkloadState::Healthy,
             _ if now.load == "masked" => WorkloadState::Gone(format!("{name} is masked")),
             _ if now.load == "not-found" => self.not_found_unit_state(recorded),
-            _ if now.load != "loaded" => {
-                WorkloadState::Broken(format!("{name} cannot be loaded ({})", now.load))
-            }
+            _ if now.load != "loaded" => WorkloadState::Broken(now.describe_load_error()),
             "activating"
                 if now.is_awaiting_restart()
                     && (recorded.in_restart_loop
