@@ -54,7 +54,8 @@ def unknown_key(lab: Lab, node: Node) -> None:
 
 
 def unknown_strategy(lab: Lab, node: Node) -> None:
-    """A strategy that does not exist."""
+    """A strategy that does not exist. Somebody has also emptied /tmp, where a service's private one is."""
+    node.script("rm -rf /tmp/* /var/tmp/*")
     bad_configuration(node, lambda text: text.replace('"off"', '"etcd-lok"'), "etcd-lok", "etcd-lock")
     lab.configure(node, **QUIET, verb="reload")
     until("the fixed file is in force", lambda: not node.status()["config_problem"], 10)

@@ -122,6 +122,7 @@ def lose_the_hub(lab: Lab, webs: list[Node], old: Node, new: Node) -> None:
 def follow_a_new_certificate(lab: Lab, webs: list[Node], hub: Node) -> None:
     pinned = hub.read("/etc/lockkeeper-hub/tls.crt")
     lab.say(hubs.run(hub, "move", "--new-certificate"))
+    hub.script("rm -rf /tmp/* /var/tmp/*; systemctl reload lockkeeper-hub")
     # A connection from before would go on working.
     hub.run("systemctl", "restart", "lockkeeper-hub.service")
     assert hub.read("/etc/lockkeeper-hub/tls.crt") != pinned
