@@ -136,6 +136,16 @@ impl HealthReport {
         self.missing.iter().filter(|name| !name.contains(' '))
     }
 
+    /// Returns the failing workloads, without the socket of a failing service. That fails too once the service has
+    /// reached its start limit, which depends on how many clients have tried.
+    pub(crate) fn failing_workloads(&self) -> impl Iterator<Item = &String> {
+        let all = &self.details.workloads;
+        all.iter().filter(|name| {
+            name.strip_suffix(".socket")
+                .is_none_or(|stem| !all.contains(&format!("{stem}.service")))
+        })
+    }
+
     /// Returns whether each failure belongs to a workload or a check, and none to a hook or a package.
     pub(crate) fn has_only_named_failures(&self) -> bool {
         self.failing.len() <= self.missing.len()

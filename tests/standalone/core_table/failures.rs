@@ -117,6 +117,8 @@ fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_vers
     with_hook.failing.push("a hook failed".into());
     edited.details.edited.clone_from(&edited.details.workloads);
     check.details.workloads.clear();
+    let with_socket =
+        || report_with_failed_units(&["shop.service", "shop.socket"].map(String::from));
     for (case, reports, notes, reboots, cleared) in [
         ("the same after a reboot", [shop(), shop()], None, true, true),
         ("no reboot", [shop(), shop()], None, false, true),
@@ -126,6 +128,8 @@ fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_vers
         ("more failed with the update", [with_hook, shop()], None, true, false),
         ("another unit", [failed(&["web"]), shop()], None, true, false),
         ("one more after the rollback", [shop(), failed(&["db", "shop"])], None, true, false),
+        ("its socket only with the update", [with_socket(), shop()], None, true, true),
+        ("its socket only after the rollback", [shop(), with_socket()], None, true, true),
         ("only a check", [check.clone(), check], None, true, false),
     ] {
         let state = fail_update_and_rollback(reports, notes, reboots);

@@ -195,7 +195,7 @@ impl StateMachine<'_> {
             Subject::Machine
         } else if !job.missing.is_empty()
             && report.has_only_named_failures()
-            && report.details.workloads.iter().eq(&job.missing)
+            && report.failing_workloads().eq(&job.missing)
         {
             Subject::Unchanged
         } else {
@@ -324,8 +324,8 @@ fn unchanged_workloads(job: &Job, report: &HealthReport) -> Vec<String> {
         }
     };
     let are_unchanged =
-        report.has_only_named_failures() && !report.details.workloads.iter().any(is_changed);
-    report.details.workloads.iter().filter(|_| are_unchanged).cloned().collect()
+        report.has_only_named_failures() && !report.failing_workloads().any(is_changed);
+    report.failing_workloads().filter(|_| are_unchanged).cloned().collect()
 }
 
 /// Builds the reason for a failed health verification: the kernel on trial, the first failures,
