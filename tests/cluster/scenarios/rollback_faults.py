@@ -49,7 +49,14 @@ def scenario(lab: Lab) -> None:
     node.write("/etc/systemd/system/login.service", LOGIN_SERVICE)
     node.write("/etc/systemd/system/old.service", "[Service]\nType=oneshot\nExecStart=/bin/false\n")
     node.script("systemctl unmask nginx; systemctl start nginx login.socket; ! systemctl start old")
-    for case in (doctor_warns_of_unsaved_packages, failed_units_are_judged_again, scripts_hang, rollback_is_tried_again, repair_hangs):
+    for case in (
+        doctor_warns_of_unsaved_packages,
+        failed_units_are_judged_again,
+        scripts_hang,
+        rollback_is_tried_again,
+        half_configured_rollback_is_no_success,
+        repair_hangs,
+    ):
         case(lab, node)
         lab.say(f"{case.__name__}: passed")
 
@@ -117,6 +124,20 @@ def rollback_is_tried_again(lab: Lab, node: Node) -> None:
     assert on(node, "1.0", [APP]), node.versions([APP])
     resumed = node.rebootctl("resume").stdout
     assert all(f"{APP} {version} stays quarantined" in resumed for version in ("3.0", "4.0")), resumed
+
+
+def half_configured_rollback_is_no_success(lab: Lab, node: Node) -> None:
+    node.script("touch /run/lab-licence")
+    lab.repo.custom("lab-tool", "1.0", postinst="test -e /run/lab-licence")
+    lab.publish()
+    lab.install([node], ["lab-tool"])
+    lab.repo.custom("lab-tool", "2.0")
+    lab.publish()
+    node.rebootctl("apply", "--wait", "lab-tool")
+    node.script("rm /run/lab-licence")
+    rollback = node.rebootctl("rollback", "--yes", "--now", "--wait", check=False)
+    assert rollback.returncode == 1 and "lab-tool is back, but cannot be configured" in rollback.stdout, rollback
+    node.script("touch /run/lab-licence; rebootctl wait || true; dpkg --configure -a")
 
 
 def repair_hangs(lab: Lab, node: Node) -> None:

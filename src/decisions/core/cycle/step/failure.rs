@@ -7,6 +7,7 @@ use crate::{
         consequence::{Consequence, OldVersions, Subject, consequence_of},
         failure_reason, gate,
         quarantine::{Blame, SuspectEvidence},
+        request::RequestOutcome,
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
         verdict::{Verdict, VerdictCode},
     },
@@ -184,6 +185,11 @@ impl StateMachine<'_> {
         let Some(undone) = job.rollback_result.as_ref().filter(|undone| undone.complete) else {
             return;
         };
+        if let Some(package) = report.details.unconfigured.first() {
+            let why =
+                format!("{package} is back, but cannot be configured: see `rebootctl status`");
+            self.note_request_outcome(RequestOutcome::Refused, why);
+        }
         if job.plan.is_none() || job.is_rollback() || job.is_cleared {
             return;
         }
