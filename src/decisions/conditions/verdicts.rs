@@ -144,7 +144,7 @@ verdict_codes! {
     /// command to run. Updates complete them first, if possible; other reboots wait. Packages that
     /// were already broken at the last boot block nothing, unless they are kernels.
     PackagesBroken = "packages-broken", Warning, "packages broken",
-        run("Repair what the script reports. To complete the packages", "dpkg --configure -a");
+        run("Repair what the script reports. To complete the packages", "dpkg --configure -a; apt-get --fix-broken install");
     /// This machine is being upgraded to another distribution release, or its sources name one.
     /// Nothing of that release is installed until you run `rebootctl allow` with its codename, to
     /// confirm that the upgrade is complete. See

@@ -99,6 +99,7 @@ def scenario(lab: Lab) -> None:
         fails_later,
         both_versions_fail,
         package_is_half_configured,
+        dependency_is_missing,
         disk_is_full,
         update_converts_data,
         command_is_lost,
@@ -195,16 +196,34 @@ def both_versions_fail(admin: Administrator, node: Node) -> None:
     node.script(f"rm /var/outage; systemctl restart {APP}")
 
 
-def package_is_half_configured(admin: Administrator, node: Node) -> None:
+def package_is_half_configured(admin: Administrator, _node: Node) -> None:
     """A person has installed it, and its script needs something that was missing."""
     admin.lab.repo.custom("lab-tool", "1.0", postinst="test -e /etc/lab-licence")
     admin.lab.publish()
-    node.script("apt-get -q update; apt-get -qy install lab-tool || true")
-    node.script("touch --date='1 hour ago' /var/lib/dpkg/status /var/lib/dpkg/updates")
-    node.rebootctl("check", check=False)
-    # lockkeeper's own attempt may still hold dpkg's lock.
-    admin.follows("lab-tool", "dpkg --configure -a", repair="rebootctl wait || true; touch /etc/lab-licence")
-    node.look()
+    complete_packages(admin, "lab-tool", "apt-get -qy install lab-tool", repair="touch /etc/lab-licence")
+
+
+def dependency_is_missing(admin: Administrator, node: Node) -> None:
+    """A person has installed a downloaded file with dpkg."""
+    admin.lab.repo.custom("lab-needed", "1.0")
+    admin.lab.repo.custom("lab-download", "1.0", fields="Depends: lab-needed\n")
+    admin.lab.publish()
+    complete_packages(admin, "lab-download", "cd /tmp && apt-get -q download lab-download && dpkg -i lab-download_*.deb")
+    assert on(node, "1.0", ["lab-download", "lab-needed"])
+
+
+def complete_packages(admin: Administrator, name: str, install: str, repair: str = ":") -> None:
+    """The window is closed, because lockkeeper's own attempt would hold dpkg's lock."""
+    with admin.setting(closed_window()):
+        admin.node.script(f"apt-get -q update; {install} || true")
+        admin.node.script("touch --date='1 hour ago' /var/lib/dpkg/status /var/lib/dpkg/updates")
+        admin.node.rebootctl("check", check=False)
+        admin.follows(name, "dpkg --configure -a; apt-get --fix-broken install", repair)
+    admin.node.look()
+
+
+def closed_window() -> str:
+    return f'window = [{{ start = "{(datetime.now(UTC).hour + 6) % 24}:00", length = "1h" }}]'
 
 
 def disk_is_full(admin: Administrator, node: Node) -> None:
@@ -253,8 +272,7 @@ def security_fix(admin: Administrator, version: str) -> Iterator[None]:
 
 
 def security_fix_is_overdue(admin: Administrator, _node: Node) -> None:
-    window = f'window = [{{ start = "{(datetime.now(UTC).hour + 6) % 24}:00", length = "1h" }}]'
-    with admin.setting(f'{window}\nfleet.security_limit = "1s"'), security_fix(admin, "3.0"):
+    with admin.setting(f'{closed_window()}\nfleet.security_limit = "1s"'), security_fix(admin, "3.0"):
         admin.follows("Security updates overdue", "rebootctl apply")
 
 
