@@ -132,7 +132,7 @@ verdict_codes! {
     /// An update is younger than its [minimum age](urgent.md#a-minimum-age).
     AgeWaits = "age-waits", Normal, "waiting for a minimum age";
     /// Nothing will be installed, but a security update is available: your rules or a canary keep
-    /// it back.
+    /// it back. Or it is installed, and a service still [runs the old code](audit.md#what-fixed-means).
     SecurityPending = "security-pending", Normal, "security pending";
     /// The machine cannot [report to its fleet](audit.md#looking-before-updating). Its updates go
     /// on.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
     packages::{
         kept_back::KeptBackPackage,
         kernel_name::release_of_kernel_part,
@@ -198,6 +199,16 @@ impl PendingUpdates {
             ..update.clone()
         };
         self.0.iter().map(with_day).collect()
+    }
+
+    /// Reports an installed security update whose old code still runs.
+    #[must_use]
+    pub fn incomplete_fix_verdict(&self, old_code: &OldCode) -> Option<Verdict> {
+        let mut fixes =
+            self.updates().into_iter().filter(|u| u.security && u.installed_on.is_some());
+        let (name, why) = fixes.find_map(|update| old_code.get_key_value(&update.name))?;
+        let text = format!("the security update of {name} is installed, but {why}");
+        Some(Verdict::new(VerdictCode::SecurityPending, text))
     }
 
     /// Summarizes the pending security updates, if there are any.

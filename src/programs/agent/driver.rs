@@ -455,6 +455,11 @@ impl Agent {
                 .chain(&self.shared_problem)
                 .chain(&self.effect_note),
         );
+        if snapshot.explanation.verdict.has_code(VerdictCode::UpToDate)
+            && let Some(incomplete) = self.history.incomplete_fix_verdict()
+        {
+            snapshot.explanation.verdict = incomplete;
+        }
         snapshot.progress.clone_from(&self.progress);
         snapshot.service.clone_from(&self.service);
         snapshot.record =

@@ -36,7 +36,7 @@ pub fn login_message(
         incidents.iter().partition(|incident| incident.is_dormant());
     let (under_way, pending) = match status {
         Some((doc, SERVICE_STATUS_IN_SERVICE)) => {
-            (None, [pending_reboot(doc, now), staged_security_updates(doc)])
+            (None, [pending_reboot(doc, now), waiting_security_updates(doc)])
         }
         Some((doc, _)) if open.is_empty() => (
             Some(format!(
@@ -94,7 +94,10 @@ fn pending_reboot(doc: &AgentStatusDoc, now: Timestamp) -> Option<String> {
     )
 }
 
-fn staged_security_updates(doc: &AgentStatusDoc) -> Option<String> {
+fn waiting_security_updates(doc: &AgentStatusDoc) -> Option<String> {
+    if doc.verdict.has_code(VerdictCode::SecurityPending) {
+        return Some(doc.verdict.text.summary());
+    }
     let count = count_packages(doc.staged.as_ref()?).security;
     let staged = counted_with_verb(count, "security update", ("is", "are"));
     let waits = doc.verdict.has_code(VerdictCode::WindowClosed)
