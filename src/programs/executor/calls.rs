@@ -1,6 +1,6 @@
 //! Authorizes D-Bus calls and counts those in progress, so that the executor exits only when idle.
 
-use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
+use std::{fmt::Display, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration};
 
 use lockkeeper_api::error::Error;
 use lockkeeper_config as config;
@@ -80,6 +80,14 @@ pub(super) async fn wait_for_config_change(calls: &CallCounter, root: &Path) {
         if read().is_some_and(|now| initial.as_ref() != Some(&now)) {
             return;
         }
+    }
+}
+
+/// Waits until the executor is idle, and somebody has deleted its private /tmp by emptying the host's. Only a
+/// new process gets a new one, and the agent's polls may keep this one alive for good.
+pub(super) async fn wait_for_loss_of_tmp(calls: &CallCounter) {
+    while !std::fs::metadata("/tmp").is_ok_and(|dir| dir.nlink() == 0) {
+        calls.wait_until_idle(CONFIG_POLL_INTERVAL).await;
     }
 }
 

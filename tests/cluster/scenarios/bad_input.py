@@ -21,7 +21,7 @@ def scenario(lab: Lab) -> None:
     lab.configure(node, **QUIET)
     boot = node.boot_id
 
-    for story in (unknown_key, unknown_strategy, bad_signature, archive_gone, full_disk, not_etcd):
+    for story in (unknown_key, emptied_tmp, unknown_strategy, bad_signature, archive_gone, full_disk, not_etcd):
         story(lab, node)
         assert node.boot_id == boot and on(node, "1.0", PACKAGES), f"{story.__name__} changed the node"
         lab.say(f"{story.__name__}: refused, and said why")
@@ -53,9 +53,14 @@ def unknown_key(lab: Lab, node: Node) -> None:
     until("the fixed file is in force", lambda: not node.status()["config_problem"], 10)
 
 
+def emptied_tmp(_lab: Lab, node: Node) -> None:
+    """That deletes the private /tmp of each running service. The stories that follow reload and stage."""
+    node.script("rebootctl check; rm -rf /tmp/* /var/tmp/*")
+    until("the executor has noticed", lambda: "/tmp was deleted" in node.journal("-u", "lockkeeper-executor.service"), 20, 0.5)
+
+
 def unknown_strategy(lab: Lab, node: Node) -> None:
-    """A strategy that does not exist. Somebody has also emptied /tmp, where a service's private one is."""
-    node.script("rm -rf /tmp/* /var/tmp/*")
+    """A strategy that does not exist."""
     bad_configuration(node, lambda text: text.replace('"off"', '"etcd-lok"'), "etcd-lok", "etcd-lock")
     lab.configure(node, **QUIET, verb="reload")
     until("the fixed file is in force", lambda: not node.status()["config_problem"], 10)
