@@ -434,6 +434,7 @@ impl Agent {
             .as_ref()
             .filter(|_| is_idle)
             .and_then(|outage| outage.verdict(now.wall));
+        let incomplete_fix = self.history.incomplete_fix_verdict().filter(|_| is_idle);
         let mut snapshot = AgentSnapshot::new(
             &self.state,
             &self.policy,
@@ -453,13 +454,10 @@ impl Agent {
                 .chain(notes)
                 .chain(&self.duplicate_id)
                 .chain(&self.shared_problem)
-                .chain(&self.effect_note),
+                .chain(&self.effect_note)
+                .chain(&incomplete_fix),
         );
-        if snapshot.explanation.verdict.has_code(VerdictCode::UpToDate)
-            && let Some(incomplete) = self.history.incomplete_fix_verdict()
-        {
-            snapshot.explanation.verdict = incomplete;
-        }
+
         snapshot.progress.clone_from(&self.progress);
         snapshot.service.clone_from(&self.service);
         snapshot.record =

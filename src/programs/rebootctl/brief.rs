@@ -95,8 +95,9 @@ fn pending_reboot(doc: &AgentStatusDoc, now: Timestamp) -> Option<String> {
 }
 
 fn waiting_security_updates(doc: &AgentStatusDoc) -> Option<String> {
-    if doc.verdict.has_code(VerdictCode::SecurityPending) {
-        return Some(doc.verdict.text.summary());
+    let mut verdicts = [&doc.verdict].into_iter().chain(&doc.also);
+    if let Some(pending) = verdicts.find(|verdict| verdict.has_code(VerdictCode::SecurityPending)) {
+        return Some(pending.text.summary());
     }
     let count = count_packages(doc.staged.as_ref()?).security;
     let staged = counted_with_verb(count, "security update", ("is", "are"));

@@ -130,11 +130,12 @@ def exempted_service_is_not_fixed(server: Cases) -> None:
     left = next(verdict["text"] for verdict in node.verdicts() if verdict["code"] == "stale-left")
     assert f"{CLUSTER} (/usr/sbin/policy-rc.d forbids" in left and "php8.2-fpm.service (it is exempted" in left, left
     assert not apply(server, 1, "zlib1g")["changed"]
+    incomplete = "the security update of zlib1g is installed, but "
+    until("status tells it", lambda: incomplete in " ".join(node.rebootctl("status", check=False).stdout.split()), 20)
     # The login message has only the first thing to tell.
     for entry in json.loads(node.rebootctl("quarantine", "--json").stdout)["entries"]:
         node.rebootctl("quarantine", "lift", entry["id"])
     node.look()
-    incomplete = "the security update of zlib1g is installed, but "
     until("it is not up to date", lambda: node.explain()["verdict"]["code"] == "security-pending", 20, 0.5, node.explain)
     assert incomplete in (login := node.rebootctl("status", "--brief", check=False).stdout), login
     node.script(f"systemctl restart {CLUSTER} php8.2-fpm")

@@ -1,7 +1,10 @@
 //! Tests the login message.
 
 use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
+    cycle::{
+        explain::AgentExplanation,
+        verdict::{Verdict, VerdictCode},
+    },
     lock::semaphore::GroupHalt,
 };
 use lockkeeper_fleet::incidents::find_incidents;
@@ -62,6 +65,23 @@ fn the_login_message_begins_with_what_has_stopped_the_updates() {
         assert_eq!(message.contains("has more). "), !start.starts_with("a reboot"), "{message}");
     }
     assert_eq!(message_after(|_| {}), "");
+}
+
+#[test]
+fn an_incomplete_security_fix_is_told_beside_any_verdict() {
+    let fix = Verdict::new(VerdictCode::SecurityPending, "db.service runs the old code");
+    for code in [VerdictCode::UpToDate, VerdictCode::SecurityPending, VerdictCode::CanaryWaits] {
+        let main = Verdict::new(code, "it is so");
+        let mut explanation = AgentExplanation { verdict: main.clone(), also: Vec::new() };
+
+        explanation.add_note(fix.clone());
+
+        let told = [&[explanation.verdict][..], &explanation.also].concat();
+        let kept = (code != VerdictCode::UpToDate).then_some(main);
+        assert_eq!(told, kept.into_iter().chain([fix.clone()]).collect::<Vec<_>>());
+    }
+    let message = message_after(|own| own.status.also.push(fix));
+    assert_eq!(message, "lockkeeper: db.service runs the old code\n");
 }
 
 #[test]

@@ -52,6 +52,8 @@ impl AgentExplanation {
         let idle = up_to_date || self.verdict.has_code(VerdictCode::CanaryWaits);
         if (note.has_code(VerdictCode::CanarySilent) && idle)
             || (note.contradicts_up_to_date() && up_to_date)
+            || (note.has_code(VerdictCode::SecurityPending)
+                && self.verdict.has_code(VerdictCode::UpToDate))
         {
             self.verdict = note;
         } else if !(note.is_reported_by_checks() && note.code == self.verdict.code) {

@@ -150,7 +150,10 @@ impl Screen {
                 &format!("{}: {}, {outcome}", self.time(last.began), last.headline()),
             );
         }
-        for verdict in others.iter().filter(|verdict| verdict.may_block_updates()) {
+        let matters = |verdict: &&Verdict| {
+            verdict.may_block_updates() || verdict.has_code(VerdictCode::SecurityPending)
+        };
+        for verdict in others.into_iter().filter(matters) {
             self.note("Note", label_verdict(&verdict.code).0, &verdict.text);
         }
 
