@@ -119,6 +119,8 @@ fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_vers
     check.details.workloads.clear();
     let with_socket =
         || report_with_failed_units(&["shop.service", "shop.socket"].map(String::from));
+    let mut new_socket = with_socket();
+    new_socket.details.changed.insert("shop.socket".to_owned());
     for (case, reports, notes, reboots, cleared) in [
         ("the same after a reboot", [shop(), shop()], None, true, true),
         ("no reboot", [shop(), shop()], None, false, true),
@@ -130,6 +132,7 @@ fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_vers
         ("one more after the rollback", [shop(), failed(&["db", "shop"])], None, true, false),
         ("its socket only with the update", [with_socket(), shop()], None, true, true),
         ("its socket only after the rollback", [shop(), with_socket()], None, true, true),
+        ("the update has its socket", [new_socket, shop()], None, true, false),
         ("only a check", [check.clone(), check], None, true, false),
     ] {
         let state = fail_update_and_rollback(reports, notes, reboots);

@@ -330,7 +330,7 @@ fn unchanged_workloads(job: &Job, report: &HealthReport) -> Vec<String> {
         }
     };
     let are_unchanged =
-        report.has_only_named_failures() && !report.failing_workloads().any(is_changed);
+        report.has_only_named_failures() && !report.details.workloads.iter().any(is_changed);
     report.failing_workloads().filter(|_| are_unchanged).cloned().collect()
 }
 
