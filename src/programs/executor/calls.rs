@@ -66,10 +66,12 @@ impl CallCounter {
     }
 }
 
-/// Waits until the executor is idle and `[workloads]` or `[services]` under `root` has changed. The
-/// executor then exits, so that the next call starts a process with the new settings. An unreadable
-/// configuration does not count as a change.
-pub(super) async fn wait_for_config_change(calls: &CallCounter, root: &Path) {
+/// Waits until the executor is idle and only a new process can go on, and returns why. The agent's polls may
+/// keep this one alive for good.
+///
+/// That is so if `[workloads]` or `[services]` under `root` has changed (an unreadable configuration does not
+/// count), or if somebody has deleted the private /tmp by emptying the host's.
+pub(super) async fn wait_until_outdated(calls: &CallCounter, root: &Path) -> &'static str {
     let read = || {
         let settings = config::load_config(root).ok()?.settings;
         Some((settings.workloads, settings.services))
@@ -78,16 +80,11 @@ pub(super) async fn wait_for_config_change(calls: &CallCounter, root: &Path) {
     loop {
         calls.wait_until_idle(CONFIG_POLL_INTERVAL).await;
         if read().is_some_and(|now| initial.as_ref() != Some(&now)) {
-            return;
+            return "the configuration has changed";
         }
-    }
-}
-
-/// Waits until the executor is idle, and somebody has deleted its private /tmp by emptying the host's. Only a
-/// new process gets a new one, and the agent's polls may keep this one alive for good.
-pub(super) async fn wait_for_loss_of_tmp(calls: &CallCounter) {
-    while !std::fs::metadata("/tmp").is_ok_and(|dir| dir.nlink() == 0) {
-        calls.wait_until_idle(CONFIG_POLL_INTERVAL).await;
+        if std::fs::metadata("/tmp").is_ok_and(|dir| dir.nlink() == 0) {
+            return "the private /tmp was deleted";
+        }
     }
 }
 
@@ -110,7 +107,7 @@ mod tests {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(&file, "[workloads]\nignore = [\"a\"]\n").unwrap();
         let calls = CallCounter::default();
-        let watch = wait_for_config_change(&calls, root.path());
+        let watch = wait_until_outdated(&calls, root.path());
         tokio::pin!(watch);
         let soon = CONFIG_POLL_INTERVAL * 3;
         assert!(timeout(soon, &mut watch).await.is_err());

@@ -11,7 +11,7 @@ use tracing::{debug, info, warn};
 use zbus::Connection;
 
 use super::{
-    calls::{CallCounter, wait_for_config_change, wait_for_loss_of_tmp},
+    calls::{CallCounter, wait_until_outdated},
     context::ExecutorContext,
     object::{CallerUidGate, SharedExecutorState},
     reboot::{heartbeat, kexec},
@@ -59,8 +59,7 @@ pub async fn serve_dbus_until_idle(
     bus.request_name(EXECUTOR_BUS_NAME).await?;
     tokio::select! {
         () = calls.wait_until_idle(idle) => debug!("idle, exiting"),
-        () = wait_for_config_change(&calls, &config) => info!("the configuration has changed, exiting"),
-        () = wait_for_loss_of_tmp(&calls) => info!("the private /tmp was deleted, exiting"),
+        why = wait_until_outdated(&calls, &config) => info!("{why}, exiting"),
         () = stop => info!("received a stop request, exiting"),
         never = heartbeat::send_heartbeats(&executor.context) => match never {},
         () = bus.closed() => return Err(DbusServiceError::Closed),
