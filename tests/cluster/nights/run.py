@@ -21,7 +21,9 @@ from .server import Server
 from .site import Site
 
 # A night ends when no agent has done anything for so long. The phases with more time wait for the store, or for other machines.
-QUIET_SECONDS = {"steady": 4, "probing": 4, "failed": 10, "queued": 16, "leaving": 16, "releasing": 16}
+QUIET_SECONDS = {"steady": 4, "failed": 10, "queued": 16, "leaving": 16, "releasing": 16}
+# A waiting agent repeats these, so they are no work. But a night does not end in them.
+CHECKING_PHASES = {"probing", "preflight"}
 BUSY_VERDICTS = {"", "checking", "staging", "ready"}
 WAITING_VERDICTS = {"first-trial", "group-degraded"}
 LONGEST_NIGHT = 900
@@ -152,9 +154,9 @@ class Run:
             for entry in [own for own in strikes if phases.get(own.server) == own.when]:
                 strikes.remove(entry)
                 self._begin(entry)
-            if set(phases.values()) - {*QUIET_SECONDS, "preflight"}:
+            if set(phases.values()) - {*QUIET_SECONDS, *CHECKING_PHASES}:
                 worked = time.monotonic()
-            elif "preflight" not in phases.values() and now > max(worked + _quiet_seconds(phases.values(), hurry), asked + 2):
+            elif not CHECKING_PHASES & {*phases.values()} and now > max(worked + _quiet_seconds(phases.values(), hurry), asked + 2):
                 verdicts, asked = set(map(_verdict, self._site.running())), now
                 if verdicts & BUSY_VERDICTS:
                     worked = time.monotonic()
