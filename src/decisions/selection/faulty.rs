@@ -32,6 +32,15 @@ pub(crate) struct FaultyVersion {
     /// The plan that was rolled back. `None` if the installation failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_of: Option<PlanId>,
+    /// The name of the source package, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+}
+
+impl FaultyVersion {
+    fn names(&self) -> impl Iterator<Item = &String> {
+        [&self.name].into_iter().chain(&self.source)
+    }
 }
 
 /// The stored list of package versions that are not tried again on this machine.
@@ -61,6 +70,7 @@ impl FaultyVersions {
                 why: "an administrator has rolled it back".to_owned(),
                 at,
                 rollback_of: Some(change.id.clone()),
+                source: item.source.as_ref().map(|source| source.name.clone()),
             });
         }
         self
@@ -78,16 +88,23 @@ impl FaultyVersions {
         rollbacks
     }
 
-    /// Removes the packages `names` from the list, so that they are tried again.
+    /// Removes the packages `names` from the list, so that they are tried again. Those of the same
+    /// source go too, because they often need each other's exact version.
     #[must_use]
     pub fn without_packages(mut self, names: &[String]) -> Self {
-        self.packages.retain(|faulty| !names.contains(&faulty.name));
+        let is_named = |faulty: &FaultyVersion| faulty.names().any(|name| names.contains(name));
+        let chosen = self.packages.iter().filter(|faulty| is_named(faulty));
+        let sources: BTreeSet<String> = chosen.filter_map(|faulty| faulty.source.clone()).collect();
+        self.packages.retain(|faulty| {
+            !is_named(faulty)
+                && faulty.source.as_ref().is_none_or(|source| !sources.contains(source))
+        });
         self
     }
 
-    /// Returns the names of all packages that have a faulty version.
+    /// Returns the names of all packages that have a faulty version, and of their sources.
     pub fn names(&self) -> impl Iterator<Item = &String> {
-        self.packages.iter().map(|faulty| &faulty.name)
+        self.packages.iter().flat_map(FaultyVersion::names)
     }
 
     /// Returns a reason to keep `item` back if its new version is faulty.
@@ -116,6 +133,20 @@ mod tests {
 
     fn sample_candidate_package(name: &str, version: &str) -> ChangeItem {
         ChangeItem { arch: Some("all".to_owned()), ..ChangeItem::new(name, "1", version) }
+    }
+
+    #[test]
+    fn allowing_a_package_allows_the_others_of_its_source() {
+        let entry = |(name, source)| serde_json::json!({"name": name, "source": source, "arch": "all", "version": "2", "why": "", "at": Timestamp::UNIX_EPOCH});
+        let packages =
+            [("nginx", "nginx"), ("nginx-common", "nginx"), ("libpcre2", "pcre2")].map(entry);
+        let stored = serde_json::json!({"schema": 1, "packages": packages});
+        let memory: FaultyVersions = serde_json::from_value(stored).unwrap();
+        for (allowed, left) in [("nginx", 1), ("nginx-common", 1), ("libpcre2", 2), ("pcre2", 2)] {
+            assert!(memory.names().any(|name| name == allowed));
+            let rest = memory.clone().without_packages(&[allowed.to_owned()]);
+            assert_eq!(rest.packages.len(), left, "{allowed}");
+        }
     }
 
     #[test]
