@@ -103,7 +103,7 @@ def knows_the_cycle(node: Node) -> None:
     told = json.loads(node.path(f"{TOLD}/pre-apply").read_text())
     assert told["schema"] == 1 and told["hook"] == "pre-apply" and told["phase"] == "draining", told
     assert told["node"] == node.id and told["name"] == "web-1" and told["groups"] == ["default"], told
-    assert told["restart_expected"] is False, told
+    assert told["restart_expected"] is False and told["restarts"] == [], told
     changes = {p["name"]: (p["from"], p["to"]) for p in told["packages"]}
     assert changes == dict.fromkeys(PACKAGES, ("1.0", "2.0")), changes
     assert len(told["plan"]) == 64 and "2 packages" in told["reason"] and told["cause"] is None, told

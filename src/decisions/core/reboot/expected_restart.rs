@@ -1,28 +1,31 @@
-//! Predicts whether replacing the files of some packages restarts a running service, so that a hook
-//! can skip its drain if none does.
+//! Predicts which running services restart when the files of some packages are replaced, so that a
+//! hook can skip its drain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The services that run before an update.
 #[derive(Clone, Debug, Default)]
 pub struct RunningServices {
     /// The names of the active service and socket units.
     pub units: Vec<String>,
-    /// The programs, libraries and scripts that their processes use.
-    pub files: BTreeSet<String>,
+    /// The programs, libraries and scripts that the processes of each service use.
+    pub files: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl RunningServices {
-    /// Returns the first of `replaced` whose update restarts a service. A package's maintainer
+    /// Returns the units that an update of the files in `replaced` restarts. A package's maintainer
     /// scripts restart the units that it defines, and lockkeeper restarts the services that use
     /// its other files.
     #[must_use]
-    pub fn find_file_causing_restart<'a>(&self, replaced: &'a [String]) -> Option<&'a str> {
-        let in_use: BTreeSet<&str> = self.files.iter().map(|file| without_usr(file)).collect();
-        replaced.iter().map(String::as_str).find(|file| {
-            let file = without_usr(file);
-            in_use.contains(file) || self.units.iter().any(|unit| defines_unit(file, unit))
-        })
+    pub fn restarted_by(&self, replaced: &[String]) -> BTreeSet<String> {
+        let replaced: BTreeSet<&str> = replaced.iter().map(|file| without_usr(file)).collect();
+        let users = self
+            .files
+            .iter()
+            .filter(|(_, files)| files.iter().any(|file| replaced.contains(without_usr(file))));
+        let defined =
+            self.units.iter().filter(|unit| replaced.iter().any(|file| defines_unit(file, unit)));
+        users.map(|(unit, _)| unit).chain(defined).cloned().collect()
     }
 }
 
@@ -54,27 +57,30 @@ mod tests {
             units: ["kubelet.service", "postgresql@15-main.service", "legacy.service"]
                 .map(str::to_owned)
                 .into(),
-            files: ["/usr/lib/x86_64-linux-gnu/libz.so.1.2", "/opt/shop/run.py"]
-                .map(str::to_owned)
-                .into(),
+            files: [
+                ("db.service", "/usr/lib/x86_64-linux-gnu/libz.so.1.2"),
+                ("shop.service", "/opt/shop/run.py"),
+            ]
+            .map(|(unit, file)| (unit.to_owned(), [file.to_owned()].into()))
+            .into(),
         };
         for (file, restarts) in [
-            ("/lib/x86_64-linux-gnu/libz.so.1.2", true),
-            ("/usr/lib/x86_64-linux-gnu/libz.so.1.2", true),
-            ("/opt/shop/run.py", true),
-            ("/lib/systemd/system/kubelet.service", true),
-            ("/usr/lib/systemd/system/kubelet.service.d", true),
-            ("/lib/systemd/system/postgresql@.service", true),
-            ("/etc/init.d/legacy", true),
-            ("/usr/lib/x86_64-linux-gnu", false),
-            ("/lib/systemd/system", false),
-            ("/lib/systemd/system/rsync.service", false),
-            ("/lib/systemd/system/getty@.service", false),
-            ("/usr/share/doc/kubelet/kubelet.service", false),
-            ("/usr/bin/vim", false),
+            ("/lib/x86_64-linux-gnu/libz.so.1.2", "db.service"),
+            ("/usr/lib/x86_64-linux-gnu/libz.so.1.2", "db.service"),
+            ("/opt/shop/run.py", "shop.service"),
+            ("/lib/systemd/system/kubelet.service", "kubelet.service"),
+            ("/usr/lib/systemd/system/kubelet.service.d", "kubelet.service"),
+            ("/lib/systemd/system/postgresql@.service", "postgresql@15-main.service"),
+            ("/etc/init.d/legacy", "legacy.service"),
+            ("/usr/lib/x86_64-linux-gnu", ""),
+            ("/lib/systemd/system", ""),
+            ("/lib/systemd/system/rsync.service", ""),
+            ("/lib/systemd/system/getty@.service", ""),
+            ("/usr/share/doc/kubelet/kubelet.service", ""),
+            ("/usr/bin/vim", ""),
         ] {
             let replaced = ["/usr".to_owned(), file.to_owned()];
-            assert_eq!(running.find_file_causing_restart(&replaced), restarts.then_some(file));
+            assert_eq!(String::from_iter(running.restarted_by(&replaced)), restarts, "{file}");
         }
     }
 }

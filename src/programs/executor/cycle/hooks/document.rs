@@ -1,7 +1,7 @@
 //! The input for hooks: a JSON document on standard input, with its main fields repeated as
 //! environment variables for shell scripts. docs/hooks.md describes both.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_api::executor::HookCycleInfo;
 use lockkeeper_config as config;
@@ -17,7 +17,10 @@ use lockkeeper_workloads::container_images::journal::{RecreateMethod, StartedUpd
 use serde::Serialize;
 
 use super::restart;
-use crate::{changes::store::ChangeStore, context::ExecutorContext, error::WorkloadError};
+use crate::{
+    changes::store::ChangeStore, container_images::journal::read_image_journal,
+    context::ExecutorContext, error::WorkloadError,
+};
 
 /// The schema version of the JSON document that hooks receive.
 const HOOK_INPUT_SCHEMA_VERSION: u32 = 1;
@@ -75,6 +78,7 @@ struct HookDocument<'a> {
     reason: &'a str,
     reboot_expected: bool,
     restart_expected: bool,
+    restarts: Option<BTreeSet<String>>,
     plan: Option<&'a str>,
     rollback: bool,
     image: Option<&'a str>,
@@ -153,12 +157,21 @@ impl HookInput {
         let reboot_expected =
             cycle.reboots || (plan_id.is_none() && !cycle.only_containers) || plan_needs_reboot;
         // The prediction scans all processes, so it is made only for the drain.
-        let restart_expected = match &plan {
-            Some(plan) if point == HookPoint::PreApply && !reboot_expected && !cycle.rollback => {
-                restart::is_restart_expected(context, plan).await
+        let restarts = match (&plan, &contained) {
+            _ if point != HookPoint::PreApply || reboot_expected || cycle.rollback => None,
+            (Some(plan), _) => restart::predict_restarts(context, plan).await,
+            (None, Some(change)) => {
+                let workloads = change.items.iter().flat_map(|item| &item.restarts);
+                Some(workloads.filter(|name| !name.contains(' ')).cloned().collect())
             }
-            _ => true,
+            (None, None) => None,
         };
+        let restart_expected = plan.is_none()
+            || restarts.as_ref().is_none_or(|units| !units.is_empty())
+            || !read_image_journal(context).is_ok_and(|journal| journal.pulled.is_empty());
+        let restarts_text = restarts
+            .as_ref()
+            .map_or("*".to_owned(), |units| Vec::from_iter(units.clone()).join(" "));
         let change = plan.as_ref().map(Change::from).or(contained);
         let change = change.as_ref().map(|change| HookChange::new(change, cycle.rollback));
         let packages = change
@@ -177,6 +190,7 @@ impl HookInput {
             reason: &cycle.reason,
             reboot_expected,
             restart_expected,
+            restarts,
             plan: plan_id.map(PlanId::as_str),
             rollback: cycle.rollback,
             image: image.as_ref().map(|image| image.version.as_str()),
@@ -192,6 +206,7 @@ impl HookInput {
             format!("LOCKKEEPER_NAME={}", fields.name),
             format!("LOCKKEEPER_PLAN={}", fields.plan.unwrap_or_default()),
             format!("LOCKKEEPER_RESTART_EXPECTED={restart_expected}"),
+            format!("LOCKKEEPER_RESTARTS={restarts_text}"),
         ];
         environment.extend(fields.containers.iter().flat_map(HookContainers::environment));
         let text = serde_json::to_string_pretty(&fields).map_err(WorkloadError::HookInput)?;
@@ -201,7 +216,6 @@ impl HookInput {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
 
@@ -218,6 +232,7 @@ mod tests {
             reason: "",
             reboot_expected: false,
             restart_expected: false,
+            restarts: None,
             plan: None,
             rollback: false,
             image: None,

@@ -1,7 +1,7 @@
-//! Gathers the facts for `restart_expected` in the hooks' input: will a plan restart a service, or
-//! end in a reboot that its package names do not predict?
+//! Gathers the facts for `restarts` in the hooks' input: which services will a plan restart, and does
+//! it end in a reboot that its package names do not predict?
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_core::{
     error::format_error_chain,
@@ -13,60 +13,51 @@ use lockkeeper_stale::in_use::list_files_used_by_services;
 use tracing::info;
 
 use crate::{
-    container_images::journal::read_image_journal,
     context::ExecutorContext,
     error::AnyError,
     package_manager,
     reboot::{evidence, stale},
 };
 
-/// Returns false only if installing `plan` will probably leave all services and containers running.
-pub(super) async fn is_restart_expected(context: &ExecutorContext, plan: &Plan) -> bool {
-    match find_restart_reason(context, plan).await {
-        Ok(None) => return false,
-        Ok(Some(reason)) => info!("a restart is expected: {reason}"),
-        Err(why) => info!("a restart cannot be ruled out: {}", format_error_chain(&*why)),
-    }
-    true
-}
-
-async fn find_restart_reason(
+/// Returns the services that installing `plan` will probably restart, or `None` if it may be all.
+pub(super) async fn predict_restarts(
     context: &ExecutorContext,
     plan: &Plan,
-) -> Result<Option<String>, AnyError> {
-    if let Some(file) = find_replaced_file_in_use(context, plan).await? {
-        return Ok(Some(format!("the update replaces {file}, which a running service uses")));
-    }
+) -> Option<BTreeSet<String>> {
+    let log = |why: &AnyError| info!("any service may restart: {}", format_error_chain(&**why));
+    find_restarts(context, plan).await.inspect_err(log).ok()
+}
+
+async fn find_restarts(
+    context: &ExecutorContext,
+    plan: &Plan,
+) -> Result<BTreeSet<String>, AnyError> {
+    let mut units = find_users_of_replaced_files(context, plan).await?;
     // Every cycle also carries out the restarts and the reboot that were due before it.
-    if !read_image_journal(context)?.pulled.is_empty() {
-        return Err("containers may be recreated from newer images".into());
-    }
     let report = stale::report_stale_services(context).await;
-    if let Ok(report) = &report
-        && let Some(unit) = report.units_with_action(StaleUnitAction::Restart).next()
-    {
-        return Ok(Some(format!("{unit} already uses replaced files")));
+    if let Ok(report) = &report {
+        units.extend(report.units_with_action(StaleUnitAction::Restart).map(str::to_owned));
     }
     let services = stale::stale_services_reboot_evidence(&report);
     let packages = evidence::reboot_evidence(&context.layout).await;
     match evidence::combine_evidence([services, packages]) {
-        Evidence::No => Ok(None),
-        Evidence::Yes { reasons } => Ok(Some(reasons.join("; "))),
+        Evidence::No => Ok(units),
+        Evidence::Yes { reasons } => Err(reasons.join("; ").into()),
         Evidence::Unknown { why } => Err(why.into()),
     }
 }
 
-async fn find_replaced_file_in_use(
+async fn find_users_of_replaced_files(
     context: &ExecutorContext,
     plan: &Plan,
-) -> Result<Option<String>, AnyError> {
+) -> Result<BTreeSet<String>, AnyError> {
     let upgraded = plan.packages.iter().filter(|package| package.from.is_some());
     let packages: Vec<String> = upgraded
         .map(|package| format!("{}:{}", package.name, package.arch))
         .chain(plan.removes.iter().map(|package| format!("{}:{}", package.name, package.arch)))
         .collect();
     if packages.is_empty() {
-        return Ok(None);
+        return Ok(BTreeSet::new());
     }
     let manager = package_manager::detect_package_manager(&context.layout)?;
     let replaced = manager.installed_files(&packages).await?;
@@ -79,6 +70,5 @@ async fn find_replaced_file_in_use(
     let files = tokio::task::spawn_blocking(|| list_files_used_by_services(Path::new("/proc")))
         .await?
         .map_err(|error| format!("cannot inspect the running services: {error}"))?;
-    let files = files.into_values().flatten().collect();
-    Ok(RunningServices { units, files }.find_file_causing_restart(&replaced).map(str::to_owned))
+    Ok(RunningServices { units, files }.restarted_by(&replaced))
 }
