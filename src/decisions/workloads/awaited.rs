@@ -88,6 +88,22 @@ mod tests {
     }
 
     #[test]
+    fn of_transient_units_only_the_wait_of_a_hook_is_awaited() {
+        let record = crate::testing::record_of(&[], &[]);
+        for (name, count) in [
+            ("lockkeeper-wait-db.service", 1),
+            ("lockkeeper-hook-db.service", 0),
+            ("run-1.service", 0),
+        ] {
+            let unit =
+                SystemdUnit { transient: true, ..unit_in_state(name, "activating", "start") };
+            let units = [(name.to_owned(), unit)].into();
+            let observed = ObservedWorkloads { units, ..ObservedWorkloads::default() };
+            assert_eq!(observed.starting_workloads(&record).len(), count, "{name}");
+        }
+    }
+
+    #[test]
     fn starting_unit_is_awaited_but_restart_loop_is_a_failure() {
         let db = || running_service("db.service");
         let in_state = |active, sub| unit_in_state("db.service", active, sub);

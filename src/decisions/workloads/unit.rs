@@ -249,7 +249,7 @@ impl SystemdUnit {
 
     /// Returns `false` for login sessions, transient units and lockkeeper's own units, which are
     /// neither restored nor checked. The hub and the balancer serve other machines, so they count
-    /// as ordinary workloads.
+    /// as ordinary workloads. So does a unit that a hook starts to make lockkeeper wait.
     #[must_use]
     pub fn is_workload(&self) -> bool {
         const NON_WORKLOAD_UNIT_PREFIXES: [&str; 3] = ["user@", "user-runtime-dir@", "lockkeeper"];
@@ -257,9 +257,10 @@ impl SystemdUnit {
             ["lockkeeper-hub.service", "lockkeeper-balancer.service"];
         let excluded = NON_WORKLOAD_UNIT_PREFIXES.iter().any(|n| self.name.starts_with(n));
         let session = self.name.starts_with("session-") && self.kind() == "scope";
-        !self.transient
-            && !session
-            && (!excluded || LOCKKEEPER_WORKLOADS.contains(&self.name.as_str()))
+        self.name.starts_with("lockkeeper-wait-")
+            || (!self.transient
+                && !session
+                && (!excluded || LOCKKEEPER_WORKLOADS.contains(&self.name.as_str())))
     }
 
     /// Returns whether the unit is started on demand and stops when it is no longer needed.
