@@ -239,7 +239,9 @@ def _raise(deb: Deb, siblings: list[tuple[str, str]], number: int, added: dict[s
         files = {f"/{file.relative_to(tree)}": file for file in found if file.parent != control.parent and not file.is_symlink()}
         for path, file in files.items():
             with file.open("r+b") as content:
-                if path in conffiles or TOLERANT.search(path) or content.read(4).startswith((b"\x7fELF", b"#!")):
+                # An escript ends in a zip archive.
+                head = content.readline(80)
+                if path in conffiles or TOLERANT.search(path) or (head.startswith((b"\x7fELF", b"#!")) and b"escript" not in head):
                     content.seek(0, os.SEEK_END)
                     content.write(b"\n" * number)
         sums = [f"{hashlib.md5(file.read_bytes()).hexdigest()}  {path[1:]}\n" for path, file in files.items() if path not in conffiles]
