@@ -25,6 +25,9 @@ SLOW_MODELS = (
 )
 # `make test-models` runs them. The system tests have similar searches with fewer nodes or faults.
 SLOWEST_MODELS = (
+    "core_model::kernel_scopes::bad_kernel_starts_on_only_one_of_two_nodes",
+    "core_model::quarantine_scopes::bad_release_reaches_no_second_node_after_a_resume",
+    "core_model::quarantine_scopes::bad_release_reaches_only_one_node_of_a_group_that_goes_on",
     "core_model::quarantine_scopes::third_node_does_not_install_what_two_slots_have_tried",
     "core_model::scopes::bad_image_reaches_only_one_of_two_nodes",
     "core_model::scopes::bad_release_reaches_only_one_of_three_nodes",
