@@ -208,6 +208,9 @@ finding_codes! {
     CheckCannotRun = "check-cannot-run", Trouble;
     /// The same for a [hook](hooks.md). `rebootctl hooks` lists all.
     HookCannotRun = "hook-cannot-run", Trouble;
+    /// This machine is a member of a [database or queue cluster](clusters.md), and the hook for it is
+    /// not enabled. So a machine may go while another member is down. Only root sees all of these.
+    ClusterWithoutHook = "cluster-without-hook", Warning;
     /// A [shipped drain](hooks.md#shipped-hooks) lacks some of its links. This is a warning;
     /// `rebootctl hooks enable NAME` adds them.
     DrainHalfLinked = "drain-half-linked", Warning;

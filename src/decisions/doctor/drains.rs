@@ -1,4 +1,4 @@
-//! `doctor` findings for shipped drain hooks that are linked at only some of their hook points.
+//! `doctor` findings for shipped hooks that are missing, or linked at only some of their hook points.
 
 use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::cycle::hook::HookPoint;
@@ -37,4 +37,14 @@ impl HalfLinkedDrain {
         };
         finding.with_commands([format!("rebootctl hooks enable {name}")])
     }
+}
+
+/// Returns the finding for a member of a cluster whose shipped hook `name` is not enabled.
+#[must_use]
+pub fn missing_cluster_hook_finding(name: &str) -> DoctorFinding {
+    let text = format!(
+        "this machine is in a {name} cluster, but its updates do not wait for the other members"
+    );
+    finding(FindingCode::ClusterWithoutHook, text)
+        .with_commands([format!("rebootctl hooks enable {name}")])
 }

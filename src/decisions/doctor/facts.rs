@@ -37,6 +37,8 @@ pub struct DoctorMachineFacts {
     /// One message for each hook that cannot be run.
     pub unrunnable_hooks: Vec<String>,
     pub half_linked_drains: Vec<HalfLinkedDrain>,
+    /// The shipped hooks that are not enabled, although their cluster runs here.
+    pub missing_cluster_hooks: Vec<String>,
     /// One message for each configured file that the agent or a probe cannot read or use.
     pub unusable_files: Vec<String>,
     /// A message if the executor's state directory is a symlink, which keeps systemd from starting

@@ -82,6 +82,7 @@ mod testing {
             unrunnable_checks: Vec::new(),
             unrunnable_hooks: Vec::new(),
             half_linked_drains: Vec::new(),
+            missing_cluster_hooks: Vec::new(),
             failing_checks: Vec::new(),
             executor_dir_symlink: None,
             volatile_root: None,

@@ -1,21 +1,28 @@
-//! Links and unlinks the shipped drain hooks, and finds those that are only half linked.
+//! Links and unlinks the shipped hooks, and finds those that are missing or only half linked.
 
 use std::{
     fs::{self, DirBuilder},
     io,
     os::unix::fs::{DirBuilderExt as _, symlink},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use lockkeeper_core::cycle::hook::HookPoint;
 use lockkeeper_doctor::drains::HalfLinkedDrain;
-use lockkeeper_host::{command::own_executable, state_file::fsync_parent_dir};
+use lockkeeper_host::{
+    command::{CommandOutput, HostCommand, own_executable},
+    state_file::fsync_parent_dir,
+};
 use lockkeeper_systemd::scripts::{self, ScriptEntry};
 
 use crate::error::CliError;
 
 /// The start of the comment line in which a shipped hook lists its points.
 const POINTS_LINE_PREFIX: &str = "# Hook points:";
+/// A cluster's hook sources this file, and so takes the arguments `detect` and `check`.
+const CLUSTER_LIBRARY: &str = "/share/lockkeeper/cluster.sh";
+const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The administrator's hooks, relative to the root directory.
 const ADMIN_HOOKS_DIR: &str = "etc/lockkeeper/hooks.d";
 /// A shipped hook keeps a file with its name here from its drain to its undrain (`hook.sh`).
@@ -31,6 +38,20 @@ pub(crate) struct ShippedDrain<'a> {
     program: PathBuf,
     /// The hook's points, in the order in which a cycle reaches them.
     points: Vec<HookPoint>,
+    is_for_cluster: bool,
+}
+
+/// Returns the names of the hooks that are not enabled, although this machine is in their cluster.
+pub(crate) async fn find_missing_cluster_hooks(root: &Path) -> Vec<String> {
+    let mut missing = Vec::new();
+    for hook in ShippedDrain::list(root) {
+        if hook.points.iter().all(|point| hook.links_at(*point).is_empty())
+            && hook.ask_cluster("detect").await.is_some_and(|answer| answer.status.success())
+        {
+            missing.push(hook.name);
+        }
+    }
+    missing
 }
 
 /// Returns the shipped drains that are linked at some of their points, but not at all.
@@ -66,9 +87,25 @@ impl<'a> ShippedDrain<'a> {
             let is_listed =
                 |point: &HookPoint| line.split_whitespace().any(|word| word == point.name());
             let points = HookPoint::ALL.into_iter().filter(is_listed).collect();
-            Some(Self { root, name, target: Path::new("/").join(path), program, points })
+            let is_for_cluster = text.contains(CLUSTER_LIBRARY);
+            Some(Self {
+                root,
+                name,
+                target: Path::new("/").join(path),
+                program,
+                points,
+                is_for_cluster,
+            })
         };
         scripts::find_scripts(root, &[dir]).into_iter().filter_map(read).collect()
+    }
+
+    /// Runs a cluster's hook with `question` as its argument. Returns `None` for any other hook, and if
+    /// the root is not that of the running system.
+    pub(crate) async fn ask_cluster(&self, question: &str) -> Option<CommandOutput> {
+        let program = self.program.to_str().filter(|_| self.is_for_cluster && self.root == "/")?;
+        let command = HostCommand::new(program).arg(question).with_timeout(CLUSTER_QUERY_TIMEOUT);
+        command.run_unchecked().await.ok()
     }
 
     /// Returns the paths, relative to the root, through which the hook runs at `point`.

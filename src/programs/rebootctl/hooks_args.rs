@@ -20,12 +20,12 @@ pub struct HooksArgs {
 pub enum HooksAction {
     /// Link a shipped drain at all its hook points.
     Enable {
-        /// The drain: docker-swarm, ecs, haproxy, kubectl or stop-containers.
+        /// The hook: docker-swarm, ecs, galera, haproxy, kubectl, patroni, rabbitmq, redis-sentinel or stop-containers.
         name: String,
     },
     /// Remove all links to a shipped drain.
     Disable {
-        /// The drain: docker-swarm, ecs, haproxy, kubectl or stop-containers.
+        /// The hook's name, as for `enable`.
         name: String,
     },
 }

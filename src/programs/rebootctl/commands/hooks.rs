@@ -7,7 +7,7 @@ use lockkeeper_config::{
     self as config,
     settings::{HookSettings, Settings},
 };
-use lockkeeper_core::cycle::hook::HookPoint;
+use lockkeeper_core::{cycle::hook::HookPoint, text::sanitize_to_one_line};
 use lockkeeper_doctor::{DoctorFinding, FindingSeverity, drains::HalfLinkedDrain, has_trouble};
 use lockkeeper_systemd::scripts::{self, ScriptEntry};
 use serde::Serialize;
@@ -44,22 +44,29 @@ struct HookListJson {
     half_linked: Vec<HalfLinkedDrain>,
 }
 
-pub fn run_hooks_command(args: &HooksArgs) -> Result<u8, CliError> {
+pub async fn run_hooks_command(args: &HooksArgs) -> Result<u8, CliError> {
     let (output, root) = (OutputFormat { json: args.json }, args.config_root.as_path());
+    let mut note = String::new();
     let (name, points, change, no_change) = match &args.action {
         None => return list_hooks(output, root),
         Some(HooksAction::Enable { name }) => {
-            (name, ShippedDrain::find(root, name)?.enable()?, "linked", "is already enabled")
+            let hook = ShippedDrain::find(root, name)?;
+            let points = hook.enable()?;
+            // The check also makes the hook remember the cluster's members.
+            if let Some(answer) = hook.ask_cluster("check").await {
+                note = sanitize_to_one_line(answer.error_output().trim()) + "\n";
+            }
+            (name, points, "linked", "is already enabled")
         }
         Some(HooksAction::Disable { name }) => {
             (name, ShippedDrain::find(root, name)?.disable()?, "unlinked", "is not enabled")
         }
     };
     if points.is_empty() {
-        return output.print_change(false, &format!("{name} {no_change}\n"));
+        return output.print_change(false, &format!("{name} {no_change}\n{note}"));
     }
     let points: Vec<&str> = points.into_iter().map(HookPoint::name).collect();
-    output.print_change(true, &format!("{change} {name} at {}\n", points.join(", ")))
+    output.print_change(true, &format!("{change} {name} at {}\n{note}", points.join(", ")))
 }
 
 /// Lists the hooks under `root`. Returns exit code 1 if a hook cannot be run, or if a shipped drain

@@ -55,7 +55,7 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::Stale { names: true, .. } => stale::print_stale_unit_names(),
         CliCommand::Stale { json, .. } => stale::show_stale_units(OutputFormat { json }).await,
         CliCommand::Workloads(output) => agent::show_workloads(output).await,
-        CliCommand::Hooks(args) => hooks::run_hooks_command(&args),
+        CliCommand::Hooks(args) => hooks::run_hooks_command(&args).await,
         CliCommand::GetSites => probe::run_get_sites_command().await,
         CliCommand::ListTags => registry::run_list_tags_command().await,
         CliCommand::Probe { name, config_root } => {

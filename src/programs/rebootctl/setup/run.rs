@@ -28,6 +28,7 @@ use crate::{
         admin_store::ADMIN_TOKEN_FILE,
         connection::{agent_control_proxy, fetch_local_agent_status},
     },
+    drains::find_missing_cluster_hooks,
     error::CliError,
     migrate::unattended,
     neighbours::{self, PODMAN_TIMER},
@@ -132,6 +133,12 @@ async fn apply_and_report(
     }
     if !config.settings.notify.mail_to.is_empty() && !Path::new("/usr/sbin/sendmail").exists() {
         text.push_str("Note: mail needs /usr/sbin/sendmail, which is not installed.\n");
+    }
+    for name in find_missing_cluster_hooks(Path::new("/")).await {
+        let _ = writeln!(
+            text,
+            "Note: this machine is in a {name} cluster; `rebootctl hooks enable {name}` makes its updates wait for the other members."
+        );
     }
     if is_booted {
         text.push_str(&check_for_updates().await?);
