@@ -60,11 +60,17 @@ PACKAGES = {
     apt busybox-static ca-certificates corosync curl dbus etcd-client etcd-server gpgv iproute2 libpam-systemd
     pacemaker pacemaker-cli-utils procps systemd systemd-sysv tzdata
     """,
+    "clusters": """
+    apt busybox-static ca-certificates dbus etcd-client etcd-server galera-4 gpgv iproute2 libpam-systemd mariadb-server
+    netbase patroni postgresql procps python3-etcd python3-pika python3-psycopg2 python3-pymysql python3-redis
+    rabbitmq-server redis-sentinel redis-server rsync systemd systemd-sysv tzdata
+    """,
 }
 # Ubuntu 22.04's etcd 3.3 is too old for lockkeeper.
 FROM_DEBIAN_12 = {"jammy": ["etcd-client", "etcd-server"]}
 # A kind of base that is named after what it is for, and the Debian it is of.
 SUITES = {"provisioning": "bookworm", "provisioning-13": "trixie", "pacemaker": "bookworm", "snaps": "trixie"}
+SUITES["clusters"] = "bookworm"
 PACKAGES["testing"] = PACKAGES["trixie"]
 PACKAGES["provisioning-13"] = PACKAGES["provisioning"]
 

@@ -159,6 +159,14 @@ class RealPackages:
         return host.command("apt-get", "-q", *settings, *args, cwd=cwd, timeout=1800).stdout
 
 
+def raise_versions(debs: list[Deb], directory: Path) -> list[Path]:
+    """Copies of these packages of one source in `directory`, as `RealPackages.raised` makes them."""
+    files = [directory / f"{deb.name}_lab1.deb" for deb in debs]
+    for deb, file in zip(debs, files, strict=True):
+        _raise(deb, [(other.name, other.version) for other in debs], 1, {}, file)
+    return files
+
+
 def with_fault(deb: Deb, program: str, fault: str, directory: Path) -> Path:
     """A copy of the package in `directory`, whose `program` runs the shell commands `fault` before it does its work."""
     real = f"/usr/lib/lab-real/{Path(program).name}"
