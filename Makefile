@@ -324,6 +324,10 @@ bench-restore: needs-lab $(DEB)
 	$(SUDO) benches/restore --deb $(DEB)
 	$(SUDO) benches/recreate --deb $(DEB)
 
+## bench-clusters: the pause that a database's client sees while its machines reboot, compared with a hand-over by hand
+bench-clusters: needs-lab $(DEB)
+	$(SUDO) benches/clusters --deb $(DEB)
+
 ## bench-stale: finding services on replaced files, compared with needrestart
 bench-stale: needs-lab $(DEB)
 	$(SUDO) benches/stale --deb $(DEB)
