@@ -12,7 +12,18 @@ def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     cluster = RedisSentinel(lab)
     cluster_cases.run_all(cluster)
+    client_has_only_the_rights_of_redis(cluster)
     settings_that_would_stop_writes_are_named(cluster)
+
+
+def client_has_only_the_rights_of_redis(cluster: RedisSentinel) -> None:
+    """Its options come from files that Redis can write."""
+    node, wrapper = cluster.nodes[0], "/usr/local/bin/redis-cli"
+    node.write("/etc/lab-callers", "", 0o666)
+    node.write(wrapper, '#!/bin/sh\nid -un >> /etc/lab-callers\nexec /usr/bin/redis-cli "$@"\n', 0o755)
+    assert not (said := cluster.objection(node)), said
+    node.path(wrapper).unlink()
+    assert set(node.read("/etc/lab-callers").split()) == {"redis"}
 
 
 def settings_that_would_stop_writes_are_named(cluster: RedisSentinel) -> None:
