@@ -29,7 +29,7 @@ Wants=network-pre.target
 Type=oneshot
 ExecStart=sleep 15
 """
-PACKAGES = {"lab-kernel": Kind.REBOOT, "lab-tool": Kind.PLAIN, "lab-app": Kind.SERVICE}
+PACKAGES = {"lab-kernel": Kind.REBOOT, "lab-app": Kind.SERVICE}
 
 
 @dataclass
