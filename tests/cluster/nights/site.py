@@ -26,6 +26,8 @@ from .server import KIND, Server
 if TYPE_CHECKING:
     from .history import Setup
 
+# An agent that was killed is back within seconds, and would not miss the day's checks. Until then, the exit code is 4.
+CHECK = "for _ in $(seq 20); do rebootctl check; code=$?; [ $code = 4 ] || break; sleep 1; done; exit $code"
 WINDOW = "/etc/lockkeeper/conf.d/zz-window.toml"
 PAGE_PORT = 3334
 PAGE_OF_ETCD = """
@@ -94,7 +96,7 @@ class Site:
 
     def check(self) -> None:
         """Stands for a day's checks, and for the hours after which lockkeeper tries again what has failed."""
-        each(self.running(), lambda server: server.type("rebootctl check", timeout=300))
+        each(self.running(), lambda server: server.type(CHECK, timeout=300))
 
     def reinstall(self, server: Server) -> str:
         """Returns the id that the server has had."""
