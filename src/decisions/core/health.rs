@@ -129,11 +129,16 @@ pub struct StartingWorkload {
     pub required: bool,
 }
 
+/// Returns whether a workload of this name is a system unit. The names of containers, checks and users'
+/// units have a space.
+#[must_use]
+pub fn is_system_unit(name: &str) -> bool {
+    !name.contains(' ')
+}
+
 impl HealthReport {
-    /// Returns the system units in `missing`. They are recognised by having no space in their name,
-    /// unlike containers, checks and users' units.
     pub fn missing_units(&self) -> impl Iterator<Item = &String> {
-        self.missing.iter().filter(|name| !name.contains(' '))
+        self.missing.iter().filter(|name| is_system_unit(name))
     }
 
     /// Returns the failing workloads, without the socket of a failing service. That fails too once the service has

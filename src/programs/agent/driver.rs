@@ -457,7 +457,6 @@ impl Agent {
                 .chain(&self.effect_note)
                 .chain(&incomplete_fix),
         );
-
         snapshot.progress.clone_from(&self.progress);
         snapshot.service.clone_from(&self.service);
         snapshot.record =

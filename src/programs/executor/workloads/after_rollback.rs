@@ -8,7 +8,9 @@ use std::{
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    error::format_error_chain, health::HealthReport, reboot::stale::StaleRestartMode,
+    error::format_error_chain,
+    health::{HealthReport, is_system_unit},
+    reboot::stale::StaleRestartMode,
 };
 use lockkeeper_host::clock;
 use lockkeeper_workloads::restore_policy::RestoreMode;
@@ -92,7 +94,7 @@ pub(crate) async fn restart_unhealthy_once(context: &ExecutorContext) -> Result<
     let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
     let record = context.apply_restore_exemptions(record).await;
     let is_container = |name: &String| record.containers.iter().any(|own| own.to_string() == *name);
-    if due.iter().any(|name| name.contains(' ') && !is_container(name)) {
+    if due.iter().any(|name| !is_system_unit(name) && !is_container(name)) {
         let running = main_processes(context).await?.into_keys().collect();
         due.extend(services_of_update(context, running).await);
     }

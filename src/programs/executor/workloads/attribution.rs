@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::{
     error::format_error_chain,
+    health::is_system_unit,
     packages::{
         plan::{Plan, PlanId},
         version::NamedVersion,
@@ -37,9 +38,8 @@ impl Attribution {
         recorded: &[RecordedUnit],
     ) -> Result<Self, WorkloadError> {
         let plan = plans::load_stored_plan(&context.layout, id)?;
-        // Keep only system units. The names of containers, checks and users' workloads contain a space.
         let names: Vec<String> =
-            missing.iter().filter(|name| !name.contains(' ')).cloned().collect();
+            missing.iter().filter(|name| is_system_unit(name)).cloned().collect();
         let mut used = find_files_and_owners(context, &names, recorded).await?;
         let owners: BTreeSet<String> = used.owners.values().flatten().cloned().collect();
         if !owners.is_empty() {

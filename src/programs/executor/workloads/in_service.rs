@@ -7,6 +7,7 @@ use lockkeeper_api::error::Error;
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     cycle::service::ServiceReport, error::format_error_chain, glob::matches_any_glob,
+    health::is_system_unit,
 };
 use lockkeeper_host::clock;
 use lockkeeper_workloads::{
@@ -80,7 +81,7 @@ async fn observe_units(
     // At a boot, a service is inactive until its turn comes.
     let known = memory.expected.union(&memory.accepted);
     let absent = known.filter(|name| {
-        name.ends_with(".service") && !name.contains(' ') && !units.contains_key(*name)
+        name.ends_with(".service") && is_system_unit(name) && !units.contains_key(*name)
     });
     let mut absent = systemd.read_units(&absent.cloned().collect::<Vec<_>>()).await?;
     // The list of workloads leaves out a failed unit that need not run.

@@ -11,7 +11,7 @@ use lockkeeper_core::{
         service::{LateFailure, ServiceReport},
     },
     glob::matches_any_glob,
-    health::HealthReport,
+    health::{HealthReport, is_system_unit},
     quarantine::QuarantineEntry,
 };
 use lockkeeper_host::clock;
@@ -106,7 +106,7 @@ pub(super) async fn report_late_failure(
                 && newer.iter().all(|other| other.change.item_restarting(name).is_none())
         });
         report.needs_polling |=
-            change.items.iter().flat_map(|item| &item.restarts).any(|name| name.contains(' '));
+            change.items.iter().flat_map(|item| &item.restarts).any(|name| !is_system_unit(name));
         found.extend(charge(context, confirmed, failures).await?);
     }
 

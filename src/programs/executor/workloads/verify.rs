@@ -9,7 +9,7 @@ use lockkeeper_containers as containers;
 use lockkeeper_core::{
     cycle::failure_reason,
     glob::matches_any_glob,
-    health::{HealthReport, StartingWorkload},
+    health::{HealthReport, StartingWorkload, is_system_unit},
     packages::plan::PlanId,
     reason::Reason,
 };
@@ -226,7 +226,7 @@ pub(crate) async fn attribute_failures_to_packages(
         let is_tied = if name.starts_with("container ") {
             !report.suspects.is_empty()
         } else {
-            name.contains(' ')
+            !is_system_unit(name)
         };
         found.is_none() || is_tied || changed.contains(*name)
     };

@@ -11,7 +11,7 @@ use crate::{
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
         verdict::{Verdict, VerdictCode},
     },
-    health::HealthReport,
+    health::{HealthReport, is_system_unit},
     packages::version::NamedVersion,
     quarantine::CLEARED,
     reason::Reason,
@@ -102,7 +102,7 @@ impl StateMachine<'_> {
         if report.failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
             return;
         }
-        let is_service = |name: &String| name.ends_with(".service") && !name.contains(' ');
+        let is_service = |name: &String| name.ends_with(".service") && is_system_unit(name);
         // The kernel's sources follow those of the workloads.
         let before_kernel = match report.kernel {
             Some(KernelTrialStatus::FellBack { .. }) => 0,
@@ -320,7 +320,7 @@ fn unchanged_workloads(job: &Job, report: &HealthReport) -> Vec<String> {
     let is_changed = |name: &String| match &job.change {
         // A container may depend on the data of another one.
         Some(change) => {
-            name.contains(' ')
+            !is_system_unit(name)
                 || change.item_restarting(name).is_some()
                 || !report.suspects.is_empty()
         }

@@ -9,6 +9,7 @@ use lockkeeper_core::{
     change::{Change, ChangeItem, ChangeKind},
     cycle::{hook::HookPoint, state::FailureCause},
     error::format_error_chain,
+    health::is_system_unit,
     packages::plan::PlanId,
 };
 use lockkeeper_host::{boot, node};
@@ -162,7 +163,7 @@ impl HookInput {
             (Some(plan), _) => restart::predict_restarts(context, plan).await,
             (None, Some(change)) => {
                 let workloads = change.items.iter().flat_map(|item| &item.restarts);
-                Some(workloads.filter(|name| !name.contains(' ')).cloned().collect())
+                Some(workloads.filter(|name| is_system_unit(name)).cloned().collect())
             }
             (None, None) => None,
         };
@@ -216,7 +217,6 @@ impl HookInput {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]
