@@ -16,6 +16,8 @@ use crate::{
 };
 
 pub const SERVICE_MEMORY_SCHEMA: u32 = 1;
+/// Limits [`ServiceMemory::stopped`], because some machines give each new container another name.
+const MAX_STOPPED: usize = 200;
 
 /// The state of one service, container or probe. One that is stopped on purpose, or is a job, has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +37,9 @@ pub struct ServiceMemory {
     pub expected: BTreeSet<String>,
     /// Since when each of those has not worked.
     pub down_since: BTreeMap<String, Timestamp>,
+    /// The workloads that were expected until they stopped, oldest first. One that fails has been started again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stopped: Vec<String>,
     /// The failures that a person has accepted. Each counts again once it has worked.
     pub accepted: BTreeSet<String>,
     /// The failing services that the last update has changed, and since when there have been any.
@@ -52,6 +57,7 @@ impl ServiceMemory {
         let is_down =
             |name: &String| conditions.get(name).is_some_and(|found| *found != Condition::Working);
 
+        self.follow_stops(conditions);
         self.expected.retain(is_down);
         self.accepted.retain(is_down);
         self.down_since.retain(|name, _| is_down(name));
@@ -69,6 +75,17 @@ impl ServiceMemory {
         }
         faults.sort_by_key(|fault| std::cmp::Reverse(fault.since));
         faults
+    }
+
+    /// Notes what has stopped, and expects it again as soon as it works or fails.
+    fn follow_stops(&mut self, conditions: &BTreeMap<String, Condition>) {
+        let is_back = |name: &mut String| {
+            matches!(conditions.get(name), Some(Condition::Working | Condition::Failed(_)))
+        };
+        self.expected.extend(self.stopped.extract_if(.., is_back));
+        let counted = self.expected.difference(&self.accepted);
+        self.stopped.extend(counted.filter(|name| !conditions.contains_key(*name)).cloned());
+        self.stopped.drain(..self.stopped.len().saturating_sub(MAX_STOPPED));
     }
 
     /// Returns since when there has been a late failure, if `names` has one.
@@ -190,7 +207,11 @@ mod tests {
             ("w?", true),
             ("w?f", true),
             ("f", false),
-            ("w-f", false),
+            ("w-", false),
+            ("w-?", false),
+            ("w-f", true),
+            ("w--?f", true),
+            ("wfa-f", false),
             ("wfw", false),
             ("wfaf", false),
             ("wfawf", true),
@@ -215,6 +236,16 @@ mod tests {
             }
             assert_eq!(faults.len(), usize::from(counts), "{history}");
         }
+    }
+
+    #[test]
+    fn only_the_last_stopped_workloads_are_remembered() {
+        let mut memory = ServiceMemory::default();
+        for number in 0..=2 * MAX_STOPPED {
+            memory.update(&[(number.to_string(), Condition::Working)].into(), NOW);
+        }
+        let last: Vec<_> = (MAX_STOPPED..2 * MAX_STOPPED).map(|n| n.to_string()).collect();
+        assert_eq!(memory.stopped, last);
     }
 
     #[test]
