@@ -53,12 +53,13 @@ pub(crate) fn describe_failure(
 ) -> Option<String> {
     let recent =
         failure_times(unit, events, since).filter(|at| now.duration_since(*at) < LOOP_WINDOW);
-    let message = match recent.count() {
+    // A start by hand resets the count of restarts, and the failures before it are over.
+    let since_start = unit.restarts as usize + usize::from(unit.is_awaiting_restart());
+    let message = match recent.count().min(since_start) {
         // It stays failed when a person masks or deletes it.
         _ if matches!(unit.load.as_str(), "masked" | "not-found") => return None,
         _ if unit.active == "failed" => describe_unit_failure(unit),
-        // A start by hand resets the count of restarts.
-        count @ FAILURES_OF_LOOP.. if unit.restarts > 0 => {
+        count @ FAILURES_OF_LOOP.. => {
             format!("{} has failed {count} times in {} minutes", unit.name, LOOP_WINDOW.as_mins())
         }
         _ => return None,
@@ -178,15 +179,19 @@ mod tests {
         let at = |secs| Timestamp::from_second(secs).unwrap();
         let web = || running_service("web.service");
         let record = record_of(&[web()], &[]);
-        for (active, events, counts) in [
-            ("failed", &[(120, Failed)][..], true),
-            ("failed", &[(120, Failed), (121, Stopped)], false),
-            ("active", &[(900, Failed)], false),
-            ("active", &[(700, Failed), (800, Failed), (900, Failed)], true),
-            ("active", &[(70, Failed), (80, Failed), (900, Failed)], false),
+        let three = [(700, Failed), (800, Failed), (900, Failed)];
+        for ((active, sub), restarts, events, counts) in [
+            (("failed", "failed"), 0, &[(120, Failed)][..], true),
+            (("failed", "failed"), 0, &[(120, Failed), (121, Stopped)], false),
+            (("active", "running"), 1, &[(900, Failed)], false),
+            (("active", "running"), 3, &three, true),
+            (("activating", "auto-restart"), 2, &three, true),
+            (("active", "running"), 3, &[(70, Failed), (80, Failed), (900, Failed)], false),
+            // A person has repaired and started it before its last crash.
+            (("active", "running"), 1, &three, false),
         ] {
-            let now =
-                units_by_name(&[SystemdUnit { active: active.to_owned(), restarts: 1, ..web() }]);
+            let (active, sub) = (active.to_owned(), sub.to_owned());
+            let now = units_by_name(&[SystemdUnit { active, sub, restarts, ..web() }]);
             let events = web_service_events(events);
             assert_eq!(
                 find_failing_services(&now, &events, &record, (at(60), at(1000))).len(),
