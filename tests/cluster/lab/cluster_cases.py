@@ -75,7 +75,7 @@ def update_waits_for_a_member_that_is_behind(cluster: Cluster) -> None:
     follower = next(node for node in reversed(cluster.nodes) if node is not leader)
     with cluster.writing() as writes:
         with cluster.behind(follower) as reason:
-            until("the lag shows", lambda: re.search(reason, cluster.objection(leader)), 30, 2, lambda: cluster.objection(leader))
+            cluster.wait_for_objection(leader, reason)
             lab.offer("2.0", {"lab-app": Kind.SERVICE})
             wait_for_refusals(cluster, follower, reason)
             assert all(on(node, "1.0", ["lab-app"]) for node in cluster.nodes)

@@ -107,6 +107,9 @@ class Cluster:
         done = node.run(f"/usr/share/lockkeeper/hooks/{self.hook}", "check", check=False)
         return done.returncode and (done.stderr or f"exit status {done.returncode}") or ""
 
+    def wait_for_objection(self, node: Node, pattern: str) -> None:
+        until(f"{node.name} says {pattern}", lambda: re.search(pattern, self.objection(node)), 40, 2, lambda: self.objection(node))
+
     def wait_well(self) -> None:
         for node in self.nodes:
             until(
@@ -286,9 +289,15 @@ class RabbitMq(Cluster):
 
     @contextlib.contextmanager
     def behind(self, node: Node) -> Iterator[str]:
-        self.erlang(node, f"sys:suspend({self.QUEUE}).")
-        yield f"rabbit@{node.name} does not answer for the queue numbers"
-        self.erlang(node, f"sys:resume({self.QUEUE}).")
+        with self.suspended(node, f"whereis({self.QUEUE})"):
+            yield f"rabbit@{node.name} does not answer for the queue numbers"
+
+    @contextlib.contextmanager
+    def suspended(self, node: Node, process: str) -> Iterator[None]:
+        """`process`: an Erlang expression for it."""
+        self.erlang(node, f"register(lab, spawn(fun() -> erlang:suspend_process({process}), receive resume -> ok end end)).")
+        yield
+        self.erlang(node, "lab ! resume.")
 
 
 class RedisSentinel(Cluster):
@@ -332,9 +341,16 @@ class RedisSentinel(Cluster):
     @contextlib.contextmanager
     def behind(self, node: Node) -> Iterator[str]:
         self.redis(self.leader(), "config set repl-timeout 600")
+        # The pause also blocks the Sentinels' messages, so they would take the replica for down.
+        self._set_down_after(600_000)
         self.redis(node, "client pause 600000 write")
-        yield rf"the replica {node.address}:6379 is ([\d.]+ \w+ behind|s_down|slave,s_down)"
+        yield rf"the replica {node.address}:6379 is [\d.]+ \w+ behind"
         self.redis(node, "client unpause")
+        self._set_down_after(30_000)
+
+    def _set_down_after(self, milliseconds: int) -> None:
+        for node in self.nodes:
+            node.script(f"redis-cli -p 26379 sentinel set shop down-after-milliseconds {milliseconds}")
 
 
 CLUSTERS = {kind.hook: kind for kind in (Patroni, Galera, RabbitMq, RedisSentinel)}
