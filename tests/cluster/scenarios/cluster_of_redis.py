@@ -2,10 +2,11 @@
 goes while a member is down or behind. A power cut in the hand-over leaves one master, and nothing set.
 """
 
+import json
+
 from lab import cluster_cases
-from lab.clusters import RedisSentinel
+from lab.clusters import PASSWORD, RedisSentinel
 from lab.fleet import Lab
-from lab.wait import until
 
 
 def scenario(lab: Lab) -> None:
@@ -13,6 +14,7 @@ def scenario(lab: Lab) -> None:
     cluster = RedisSentinel(lab)
     cluster_cases.run_all(cluster)
     client_has_only_the_rights_of_redis(cluster)
+    configuration_is_read_as_redis_does(cluster)
     settings_that_would_stop_writes_are_named(cluster)
 
 
@@ -26,18 +28,27 @@ def client_has_only_the_rights_of_redis(cluster: RedisSentinel) -> None:
     assert set(node.read("/etc/lab-callers").split()) == {"redis"}
 
 
+def configuration_is_read_as_redis_does(cluster: RedisSentinel) -> None:
+    """With its rights, with its includes, and with keys in any case."""
+    node, main, included = cluster.nodes[0], "/etc/redis/redis.conf", "/etc/redis/secret.conf"
+    before = node.read(main)
+    node.script(f"sed -i -E '/^(requirepass|masterauth)/d; $a INCLUDE /etc/redis/secret*.conf' {main}")
+    for key in ("REQUIREPASS", "masterauth"):
+        node.write(included, f"{key} {json.dumps(PASSWORD)}\n")
+        assert not (said := cluster.objection(node)), said
+    node.path(included).chmod(0o600)
+    assert f"Redis cannot read {included}" in (said := cluster.objection(node)), said
+    node.path(main).write_text(before)
+
+
 def settings_that_would_stop_writes_are_named(cluster: RedisSentinel) -> None:
     first = cluster.nodes[0]
-
-    def expect(reason: str) -> None:
-        until(f"the hook says {reason}", lambda: reason in cluster.objection(first), 30, 2, lambda: cluster.objection(first))
-
     for key, value, default in (("min-replicas-to-write", 2, 0), ("replica-priority", 0, 100)):
         for node in cluster.nodes:
             cluster.redis(node, f"config set {key} {value}")
-        expect(key)
+        cluster.wait_for_objection(first, key)
         for node in cluster.nodes:
             cluster.redis(node, f"config set {key} {default}")
     cluster.wait_well()
     first.script("redis-cli -p 26379 sentinel set shop rename-command CONFIG no-such-command")
-    expect("the command CONFIG is disabled")
+    cluster.wait_for_objection(first, "the command CONFIG is disabled")

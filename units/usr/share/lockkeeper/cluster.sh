@@ -36,6 +36,13 @@ property() {
     systemctl show --value --property="$2" "$1"
 }
 
+# UNIT: prints the options of setpriv for its account. A service can choose what is in its configuration, so the
+# files and options that are named there are used only with its own rights.
+account_of() {
+    user=$(property "$1" User) group=$(property "$1" Group)
+    echo "--reuid=${user:=root} --regid=${group:-$(id -g "$user")} --init-groups"
+}
+
 # PATTERN...: prints the units that run, start or have failed.
 list_units() {
     systemctl list-units --plain --no-legend --full --state=active,activating,reloading,failed "$@" | awk '{ print $1 }'
