@@ -13,7 +13,32 @@ def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     cluster = Patroni(lab)
     cluster_cases.run_all(cluster)
+    settings_of_the_switchover_are_respected(cluster)
     stored_states_are_not_trusted(cluster)
+
+
+def settings_of_the_switchover_are_respected(cluster: Patroni) -> None:
+    leader = cluster.leader()
+    replicas = [node for node in cluster.nodes if node is not leader]
+    control = ("patronictl", "-c", Patroni.CONFIG)
+    leader.run(*control, "switchover", "--scheduled", "2099-01-01T00:00", "--force")
+    cluster.wait_for_objection(leader, "a switchover is scheduled")
+    leader.run(*control, "flush", "shop", "switchover")
+
+    for node in replicas:
+        node.script(f"echo 'tags: {{nofailover: true}}' >> {Patroni.CONFIG}; systemctl reload patroni")
+    cluster.wait_for_objection(leader, "no replica may take over")
+    for node in replicas:
+        node.script(f"sed -i '$d' {Patroni.CONFIG}; systemctl reload patroni")
+
+    leader.run(*control, "edit-config", "--set", "synchronous_mode=true", "--force")
+    until("a replica is synchronous", lambda: "Sync Standby" in leader.run(*control, "list").stdout, 60, 2)
+    with cluster.writing() as writes:
+        boots = leader.boots
+        leader.rebootctl("send-need-reboot")
+        until("it has rebooted", lambda: leader.boots > boots and leader.phase() == "steady", 300, 1, leader.explain)
+    assert cluster.leader() is not leader and not writes.lost, len(writes.lost)
+    cluster.wait_well()
 
 
 def stored_states_are_not_trusted(cluster: Patroni) -> None:
