@@ -40,7 +40,9 @@ def lag_of_each_kind_is_found(cluster: RabbitMq) -> None:
     with cluster.suspended(last, "whereis(ra_log_wal)"):
         cluster.wait_for_objection(first, f"rabbit@{last.name} does not get its entries to the disk")
     with cluster.suspended(last, "element(2, hd(supervisor:which_children(osiris_server_sup)))"):
-        cluster.erlang(first, f'{{ok, Stream}} = rabbit_amqqueue:lookup({name}), osiris:write(amqqueue:get_pid(Stream), undefined, 1, <<"entry">>).')
+        cluster.erlang(
+            first, f'{{ok, Stream}} = rabbit_amqqueue:lookup({name}), osiris:write(amqqueue:get_pid(Stream), undefined, 1, <<"entry">>).'
+        )
         cluster.wait_for_objection(first, rf"rabbit@{last.name} is 1 entries behind in the queue caf\?")
     cluster.wait_well()
     cluster.erlang(first, f'{{ok, Stream}} = rabbit_amqqueue:lookup({name}), rabbit_amqqueue:delete(Stream, false, false, <<"lab">>).')
