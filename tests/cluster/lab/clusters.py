@@ -108,7 +108,7 @@ class Cluster:
         return done.returncode and (done.stderr or f"exit status {done.returncode}") or ""
 
     def wait_for_objection(self, node: Node, pattern: str) -> None:
-        until(f"{node.name} says {pattern}", lambda: re.search(pattern, self.objection(node)), 40, 2, lambda: self.objection(node))
+        until(f"{node.name} says {pattern}", lambda: re.search(pattern, self.objection(node)), 30, 2, lambda: self.objection(node))
 
     def wait_well(self) -> None:
         for node in self.nodes:
