@@ -277,8 +277,10 @@ impl PackageSelectionRules {
         let text = match releases {
             [] => "the archive that it comes from is unknown".to_owned(),
             releases => {
-                let named: Vec<String> =
+                let mut named: Vec<String> =
                     releases.iter().map(AptArchiveIdentity::to_string).collect();
+                named.sort();
+                named.dedup();
                 format!("it comes from {}, which packages.origins leaves out", named.join("; "))
             }
         };

@@ -56,6 +56,15 @@ fn a_version_in_two_archives_is_taken_only_from_the_allowed_one() {
     );
 }
 
+#[test]
+fn an_archive_that_has_a_version_twice_is_named_once() {
+    let rules =
+        PackageSelectionRules::new(&AllowedOrigins::Distribution, debian_distribution()).unwrap();
+    let vendor = sample_archive_release("Vendor", "x", "bookworm", "Vendor");
+    let said = |releases: &[AptArchiveIdentity]| rules.origin_rejection(releases).unwrap().text;
+    assert_eq!(said(&[vendor.clone(), vendor.clone()]), said(&[vendor]));
+}
+
 fn is_allowed_by_origins(
     origins: &AllowedOrigins,
     distribution: LinuxDistribution,
