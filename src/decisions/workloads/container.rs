@@ -127,6 +127,13 @@ impl Container {
             && matches!(self.policy, RestartPolicy::Always | RestartPolicy::UnlessStopped)
     }
 
+    /// Returns whether the last attempt to start it has failed. Podman cannot tell, because its older
+    /// versions record no error, or keep it after a later start.
+    #[must_use]
+    pub fn has_failed_to_start(&self) -> bool {
+        self.engine == ContainerEngine::Docker && !self.error.is_empty()
+    }
+
     /// Returns whether the container runs, or would if it were not paused or crashing.
     #[must_use]
     pub fn is_started(&self) -> bool {

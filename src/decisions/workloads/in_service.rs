@@ -173,7 +173,7 @@ pub fn condition_of_container(
         );
     }
     let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
-    if last_event == Some(WorkloadEventKind::Stopped) {
+    if last_event == Some(WorkloadEventKind::Stopped) && !container.has_failed_to_start() {
         None
     } else if error.is_empty() {
         (*exit_code != 0 && !container.is_kept_up())

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Callable
 
 from lab.container_host import HOOK, OUT_OF_SERVICE, OWN_CONFIG, PLAIN, ROLLED_BACK, Host
 from lab.fleet import Lab, on
@@ -34,6 +35,7 @@ def scenario(lab: Lab) -> None:
         changed_projects_are_left_alone,
         project_in_the_foreground_keeps_its_tag,
         stopped_services_stay_stopped,
+        failed_start_after_a_stop_is_an_outage,
         only_users_of_docker_may_own_projects,
         plain_container_keeps_its_settings,
         quadlet_is_updated_and_rolled_back,
@@ -208,6 +210,30 @@ def stopped_services_stay_stopped(host: Host) -> None:
     host.expect({"parts-web-1": 2, "parts-web-2": 2})
     assert [own["Image"] for own in inspect(host.node).values()] == [host.registry.ids[new]] * 4
     assert host.node.read("/srv/parts/data/schema") == "1\n", "a service of another profile has run"
+
+
+def failed_start_after_a_stop_is_an_outage(host: Host) -> None:
+    def after(script: str, has_noticed: Callable[[], bool]) -> None:
+        """The restart spares the wait for the agent's next look."""
+        host.node.script(f"exec >&2; {script}; systemctl reset-failed; systemctl restart lockkeeperd")
+        until(f"it has noticed `{script}`", has_noticed, 30, 0.5, health)
+
+    def health() -> str:
+        done = host.node.rebootctl("healthy", check=False)
+        return done.stdout + done.stderr
+
+    def is_remembered_as(state: str) -> bool:
+        memory = json.loads(host.node.read("/var/lib/lockkeeper-executor/in-service.json") or "{}")
+        return "container shop-web-1 (docker)" in memory.get(state, [])
+
+    host.publish("shop:1", 1)
+    host.set("[fleet]\nkeep_majority = true")
+    host.project("shop", {"web": "shop:1, restart: unless-stopped, ports: ['8202:80']"})
+    after("true", lambda: is_remembered_as("expected"))
+    after("docker stop shop-web-1", lambda: is_remembered_as("stopped") and health() == "healthy\n")
+    host.project("rival", {"web": "shop:1, ports: ['8202:80']"})
+    after("! docker start shop-web-1", lambda: "shop-web-1 (docker) is not running" in health())
+    after("docker rm --force rival-web-1; docker start shop-web-1; docker stop shop-web-1", lambda: health() == "healthy\n")
 
 
 def only_users_of_docker_may_own_projects(host: Host) -> None:

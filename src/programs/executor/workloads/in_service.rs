@@ -114,6 +114,7 @@ async fn observe_containers(
             let mut found = client.list_containers().await?;
             found.retain(|container| {
                 (container.is_started()
+                    || container.has_failed_to_start()
                     || [&memory.expected, &memory.accepted]
                         .iter()
                         .any(|names| names.contains(&container.workload_name())))
