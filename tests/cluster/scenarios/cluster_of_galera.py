@@ -11,8 +11,19 @@ def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     cluster = Galera(lab)
     cluster_cases.run_all(cluster)
+    desync_outlasts_a_restart(cluster)
     log_file_tells_of_the_others(cluster)
     own_settings_are_respected(cluster)
+
+
+def desync_outlasts_a_restart(cluster: Galera) -> None:
+    """A member that joins is not told the states of the others. It is told of their next change."""
+    first, _, last = cluster.nodes
+    with cluster.behind(last) as reason:
+        cluster.wait_for_objection(first, reason)
+        first.script("systemctl restart mariadb", timeout=300)
+        cluster.wait_for_objection(first, f"{last.name} was not synced when MariaDB stopped here")
+    cluster.wait_well()
 
 
 def log_file_tells_of_the_others(cluster: Galera) -> None:
