@@ -14,7 +14,7 @@ use lockkeeper_workloads::{
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
-use super::EngineClient;
+use super::{EngineClient, raw_http::request_json};
 
 const EVENT_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -23,6 +23,34 @@ impl EngineClient {
     /// the last 256 events since its own start. After an error or a timeout, the events read so far
     /// are returned.
     pub async fn container_events(&self, since: Timestamp, until: Timestamp) -> Vec<WorkloadEvent> {
+        let mut events = self.logged_events(since, until).await;
+        if self.engine() == ContainerEngine::Podman {
+            let stops = self.podman_stops().await.into_iter();
+            events.extend(stops.filter(|stop| (since..=until).contains(&stop.at)));
+            events.sort_by_key(|event| event.at);
+        }
+        events
+    }
+
+    /// Podman logs no stop if it notices the container's exit first, but it marks the container.
+    async fn podman_stops(&self) -> Vec<WorkloadEvent> {
+        let exited = self.list_containers_by_status(&["exited"]).await.unwrap_or_default();
+        let mut stops = Vec::new();
+        for id in exited.into_iter().filter_map(|row| row.id) {
+            let path = format!("/v3.0.0/libpod/containers/{id}/json");
+            if let Ok(found) = request_json(self.socket_path(), &path, None).await
+                && found["State"]["StoppedByUser"] == true
+                && let Some(name) = found["Name"].as_str()
+                && let Some(Ok(at)) = found["State"]["FinishedAt"].as_str().map(str::parse)
+            {
+                let name = format!("container {name} ({})", self.engine());
+                stops.push(WorkloadEvent { name, at, kind: WorkloadEventKind::Stopped });
+            }
+        }
+        stops
+    }
+
+    async fn logged_events(&self, since: Timestamp, until: Timestamp) -> Vec<WorkloadEvent> {
         let filters = HashMap::from([
             ("type", vec!["container"]),
             ("event", vec!["start", "stop", "destroy", "remove"]),
