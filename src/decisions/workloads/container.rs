@@ -74,6 +74,7 @@ pub struct Container {
     /// The exit status of the container's last run.
     pub exit_code: i64,
     /// The engine's error message if the container could not be started, otherwise empty.
+    /// Podman records it since 4.4, and clears it at the next start since 5.3.
     pub error: String,
     /// How often the engine has restarted the container automatically.
     pub restarts: u32,
@@ -125,13 +126,6 @@ impl Container {
     pub(crate) fn is_kept_up(&self) -> bool {
         self.engine == ContainerEngine::Docker
             && matches!(self.policy, RestartPolicy::Always | RestartPolicy::UnlessStopped)
-    }
-
-    /// Returns whether the last attempt to start it has failed. Podman cannot tell, because its older
-    /// versions record no error, or keep it after a later start.
-    #[must_use]
-    pub fn has_failed_to_start(&self) -> bool {
-        self.engine == ContainerEngine::Docker && !self.error.is_empty()
     }
 
     /// Returns whether the container runs, or would if it were not paused or crashing.

@@ -39,7 +39,7 @@ pub struct ServiceMemory {
     pub down_since: BTreeMap<String, Timestamp>,
     /// The workloads that were expected until they stopped, oldest first. One that fails has been started again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    stopped: Vec<String>,
+    pub stopped: Vec<String>,
     /// The failures that a person has accepted. Each counts again once it has worked.
     pub accepted: BTreeSet<String>,
     /// The failing services that the last update has changed, and since when there have been any.
@@ -172,15 +172,12 @@ pub fn condition_of_container(
             },
         );
     }
-    let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
-    if last_event == Some(WorkloadEventKind::Stopped) && !container.has_failed_to_start() {
-        None
-    } else if error.is_empty() {
-        (*exit_code != 0 && !container.is_kept_up())
-            .then(|| Condition::Failed(format!("{name} has exited with status {exit_code}")))
-    } else {
-        Some(Condition::Failed(format!("{name} is not running: {error}")))
+    if !error.is_empty() {
+        return Some(Condition::Failed(format!("{name} is not running: {error}")));
     }
+    let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
+    (last_event != Some(WorkloadEventKind::Stopped) && *exit_code != 0 && !container.is_kept_up())
+        .then(|| Condition::Failed(format!("{name} has exited with status {exit_code}")))
 }
 
 #[cfg(test)]

@@ -222,9 +222,9 @@ def failed_start_after_a_stop_is_an_outage(host: Host) -> None:
         done = host.node.rebootctl("healthy", check=False)
         return done.stdout + done.stderr
 
-    def is_remembered_as(state: str) -> bool:
+    def is_remembered_as(state: str, name: str = "shop-web-1 (docker)") -> bool:
         memory = json.loads(host.node.read("/var/lib/lockkeeper-executor/in-service.json") or "{}")
-        return "container shop-web-1 (docker)" in memory.get(state, [])
+        return f"container {name}" in memory.get(state, [])
 
     host.publish("shop:1", 1)
     host.set("[fleet]\nkeep_majority = true")
@@ -234,6 +234,14 @@ def failed_start_after_a_stop_is_an_outage(host: Host) -> None:
     host.project("rival", {"web": "shop:1, ports: ['8202:80']"})
     after("! docker start shop-web-1", lambda: "shop-web-1 (docker) is not running" in health())
     after("docker rm --force rival-web-1; docker start shop-web-1; docker stop shop-web-1", lambda: health() == "healthy\n")
+    with host.quadlet("shop"):
+        options, name = "--detach --name till --restart always --network none --volume /srv/till:/data", "till (podman)"
+        run = f"podman run {options} {host.registry.address}/shop:1"
+        after(f"systemctl stop shop; mkdir /srv/till; {run}", lambda: is_remembered_as("expected", name))
+        after("podman stop --time 0 till", lambda: is_remembered_as("stopped", name) and health() == "healthy\n")
+        after("rmdir /srv/till; ! podman start till", lambda: f"{name} is not running" in health())
+        after("mkdir /srv/till; podman start till; podman stop --time 0 till", lambda: health() == "healthy\n")
+        after("podman rm till", lambda: not is_remembered_as("stopped", name))
 
 
 def only_users_of_docker_may_own_projects(host: Host) -> None:

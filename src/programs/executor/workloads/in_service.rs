@@ -12,6 +12,7 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 use lockkeeper_workloads::{
     check::HealthCheckOutcome,
+    container::ContainerEngine,
     in_service::{Condition, ServiceMemory, condition_of_container, condition_of_unit},
 };
 use tracing::warn;
@@ -45,12 +46,12 @@ pub(crate) async fn report_service(
     let mut conditions = observe_units(context, &memory, watches_all).await?;
     if watches_all {
         let (containers, probes) =
-            tokio::join!(observe_containers(context, &memory), observe_probes(context));
+            tokio::join!(observe_containers(context, &mut memory), observe_probes(context));
         report.needs_polling = containers.is_some() || !probes.is_empty();
         memory.expected.extend(probes.keys().cloned());
         conditions.extend(containers.into_iter().flatten().chain(probes));
     } else if memory.accepted.iter().any(|name| name.starts_with("container ")) {
-        conditions.extend(observe_containers(context, &memory).await.into_iter().flatten());
+        conditions.extend(observe_containers(context, &mut memory).await.into_iter().flatten());
     }
     report.faults = memory.update(&conditions, clock::wall_clock_now());
     report.faults.retain(|_| watches_all);
@@ -103,25 +104,36 @@ async fn observe_units(
 /// Returns `None` if no engine is in use.
 async fn observe_containers(
     context: &ExecutorContext,
-    memory: &ServiceMemory,
+    memory: &mut ServiceMemory,
 ) -> Option<Conditions> {
     let expected = || memory.expected.iter().filter(|name| name.starts_with("container "));
+    let is_of_podman = |name: &String| name.ends_with("(podman)");
     let observe = async {
-        let has_had_podman = expected().any(|name| name.ends_with("(podman)"));
-        let clients = containers::connect_busy_engines(&context.systemd, has_had_podman).await?;
+        let has_had_podman = expected().any(is_of_podman);
+        // Only Podman itself knows whether a stopped container has failed to start.
+        let clients = if !has_had_podman && memory.stopped.iter().any(is_of_podman) {
+            containers::connect_active_engines(&context.systemd).await?
+        } else {
+            containers::connect_busy_engines(&context.systemd, has_had_podman).await?
+        };
         let mut conditions = Conditions::new();
         for client in &clients {
             let mut found = client.list_containers().await?;
+            if client.engine() == ContainerEngine::Podman {
+                // A removed container is no reason to wake it again.
+                let exists = |name: &String| found.iter().any(|own| own.workload_name() == *name);
+                memory.stopped.retain(|name| !is_of_podman(name) || exists(name));
+            }
             found.retain(|container| {
                 (container.is_started()
-                    || container.has_failed_to_start()
+                    || !container.error.is_empty()
                     || [&memory.expected, &memory.accepted]
                         .iter()
                         .any(|names| names.contains(&container.workload_name())))
                     && !matches_any_glob(&context.ignore, &container.name)
             });
-            let (exited, now) =
-                (found.iter().filter(|container| !container.is_started()), clock::wall_clock_now());
+            let now = clock::wall_clock_now();
+            let exited = found.iter().filter(|own| !own.is_started() && own.error.is_empty());
             let first_exit = exited.filter_map(|container| container.finished).min();
             let events = match first_exit.and_then(|at| at.checked_sub(LONGEST_STOP).ok()) {
                 Some(since) => client.container_events(since, now).await,
