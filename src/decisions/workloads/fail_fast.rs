@@ -9,6 +9,18 @@ use lockkeeper_core::time::MonotonicTime;
 /// it counts as recovered.
 const WORKLOAD_RECOVERED_AFTER: Duration = Duration::from_secs(15);
 
+/// How long a service may fail with an error of the dynamic loader. Unlike its own errors, which may be
+/// about another machine, these do not end by waiting.
+pub const LOADER_ERROR_LIMIT: Duration = Duration::from_secs(10);
+
+/// Returns whether `message` quotes glibc's dynamic loader refusing to run a program.
+#[must_use]
+pub fn quotes_loader_error(message: &str) -> bool {
+    ["error while loading shared libraries: ", "symbol lookup error: ", "' not found (required by "]
+        .iter()
+        .any(|phrase| message.contains(phrase))
+}
+
 #[derive(Clone, Debug)]
 struct FailureStreak {
     /// The error without its digits, because process ids and times differ in each attempt.
@@ -28,6 +40,9 @@ impl FailureStreaks {
         let error: String = error.chars().filter(|character| !character.is_ascii_digit()).collect();
         let new = FailureStreak { error: error.clone(), first: now, last: now };
         let streak = self.0.entry(name.to_owned()).or_insert_with(|| new.clone());
+        if streak.error.is_empty() {
+            streak.error.clone_from(&error);
+        }
         if now.since(streak.last) > WORKLOAD_RECOVERED_AFTER
             || (!error.is_empty() && error != streak.error)
         {
@@ -59,6 +74,18 @@ mod tests {
     }
 
     #[test]
+    fn only_the_loaders_errors_are_recognized() {
+        for (message, expected) in [
+            ("db: error while loading shared libraries: libz.so.1: file too short", true),
+            ("db: symbol lookup error: /lib/libz.so.1: undefined symbol: crc", true),
+            ("db: /lib/libc.so.6: version `GLIBC_2.38' not found (required by db)", true),
+            ("cannot connect to /run/db.sock: not found", false),
+        ] {
+            assert_eq!(quotes_loader_error(message), expected, "{message}");
+        }
+    }
+
+    #[test]
     fn a_slow_poll_does_not_end_a_streak() {
         let (mut streaks, poll) = (FailureStreaks::default(), Duration::from_secs(20));
         streaks.record_failure("a", "cut off", MonotonicTime::default());
@@ -76,6 +103,7 @@ mod tests {
             failure_streak_secs(&[(0, "no database"), (10, "no schema"), (20, "no schema")]),
             10
         );
+        assert_eq!(failure_streak_secs(&[(0, ""), (10, "bad"), (20, "bad")]), 20);
         assert_eq!(failure_streak_secs(&[(0, "bad"), (30, "bad")]), 0, "it ran in between");
     }
 }

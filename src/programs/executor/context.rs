@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
+    time::Duration,
 };
 
 use jiff::Timestamp;
@@ -210,12 +211,17 @@ impl ExecutorContext {
     /// Notes that the workloads `names` fail at this poll. Returns whether one has for `verify.fail_fast`.
     pub(super) async fn keeps_failing(&self, names: &[String]) -> bool {
         let failures: Vec<_> = names.iter().map(|name| (name.clone(), String::new())).collect();
-        self.keeps_failing_alike(&failures).await
+        self.keeps_failing_alike(&failures, Duration::MAX).await
     }
 
     /// Like [`Self::keeps_failing`], for names with their errors. A different error starts the time again.
-    pub(super) async fn keeps_failing_alike(&self, failures: &[(String, String)]) -> bool {
-        let limit = self.current_verify_settings().fail_fast;
+    /// `at_most` shortens the time.
+    pub(super) async fn keeps_failing_alike(
+        &self,
+        failures: &[(String, String)],
+        at_most: Duration,
+    ) -> bool {
+        let limit = self.current_verify_settings().fail_fast.min(at_most);
         let streaks = &mut self.baseline_state.lock().await.streaks;
         let lengths = failures
             .iter()

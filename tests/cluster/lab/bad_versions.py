@@ -86,7 +86,10 @@ class WebServers:
         self._fixed_version_reaches_all("redis-server")
 
     def bad_library_stops_at_one_machine(self) -> None:
-        """Redis loads it, but its error does not name it."""
+        """Redis loads it, but its error does not name it. The loader's error ends each wait."""
+        for node in self.nodes:
+            node.write("/etc/lockkeeper/conf.d/70-patient.toml", 'verify = { timeout = "1h", fail_fast = "1h" }\n')
+            node.run("systemctl", "reload", "lockkeeperd.service")
         jemalloc, good = self._raised("libjemalloc2", 1), self._good_updates()
         [library] = self.nodes[0].path("/usr/lib").glob("*-linux-gnu/libjemalloc.so.2")
         inside = f"/usr/lib/{library.parent.name}/{library.name}"

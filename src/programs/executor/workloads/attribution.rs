@@ -58,6 +58,11 @@ impl Attribution {
     pub(super) fn changed_units(&self) -> BTreeSet<String> {
         self.used.units_changed_by(&self.plan, FileRole::Unit)
     }
+
+    /// Like [`Self::changed_units`], and also those that have loaded a library of the plan.
+    pub fn touched_units(&self) -> BTreeSet<String> {
+        self.used.units_changed_by(&self.plan, FileRole::Library)
+    }
 }
 
 /// Keeps the last attribution, so that the package manager is not queried at every health check.

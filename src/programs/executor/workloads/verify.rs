@@ -17,7 +17,7 @@ use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
 use lockkeeper_workloads::{
     baseline::BaselineFact,
     check,
-    fail_fast::FailureStreaks,
+    fail_fast::{FailureStreaks, LOADER_ERROR_LIMIT, quotes_loader_error},
     record::{SystemdUnit, Units, WorkloadRecord},
     remote_commands::{self, Callers},
     restore_policy::RestoreMode,
@@ -237,7 +237,16 @@ pub(crate) async fn attribute_failures_to_packages(
     }
     let lasting = violations.iter().filter(|violation| !violation.may_come_late);
     errors.extend(lasting.map(|violation| (violation.fact.name(), violation.text.clone())));
-    report.conclusive = context.keeps_failing_alike(&errors).await;
+    let cannot_load = |unit: &String| {
+        let mut own = report.failing.iter().filter(|text| is_message_about_workload(text, unit));
+        own.any(|text| quotes_loader_error(text))
+    };
+    let touched = found.map(Attribution::touched_units).unwrap_or_default();
+    let unloadable = touched.into_iter().filter(cannot_load);
+    let unloadable: Vec<_> =
+        unloadable.map(|unit| (format!("loading {unit}"), String::new())).collect();
+    report.conclusive = context.keeps_failing_alike(&errors, Duration::MAX).await
+        || context.keeps_failing_alike(&unloadable, LOADER_ERROR_LIMIT).await;
 }
 
 /// Returns the error that a unit has printed since its last start, or an empty string.
