@@ -24,7 +24,7 @@ use lockkeeper_packages::durable;
 use sha2::{Digest, Sha256};
 
 use super::{
-    AptError, apt_get, control, installed, program, removals,
+    AptError, apt_get, control, installed, program, recompressed, removals,
     simulation::{self, Simulation},
 };
 
@@ -127,6 +127,25 @@ fn deb_name(package: &PackageChange) -> String {
     format!("{}_{}.deb", package.name, package.arch)
 }
 
+/// The file from which a package is installed.
+pub(crate) struct DebFile {
+    /// Relative to the repository.
+    pub path: PathBuf,
+    sha256: String,
+    size: u64,
+}
+
+impl DebFile {
+    /// Chooses the package's recompressed copy in the repository `dir`, or else the original.
+    pub(crate) fn choose(dir: &Path, package: &PackageChange) -> Self {
+        let path = deb_path(Path::new(""), package);
+        match recompressed::verify_copy(&dir.join(&path)) {
+            Some((sha256, size)) => Self { path: recompressed::copy_path(&path), sha256, size },
+            None => Self { path, sha256: package.sha256.clone(), size: package.size },
+        }
+    }
+}
+
 /// Verifies the size and SHA-256 of every .deb in a repository.
 pub async fn verify_debs(repository: &LocalRepository) -> Result<(), AptError> {
     let owned = repository.clone();
@@ -162,13 +181,13 @@ pub async fn build_local_repository_index(
     let LocalRepository { id, dir, packages, .. } = repository;
     let mut index = String::new();
     for package in packages {
-        let path = deb_path(dir, package);
+        let file = DebFile::choose(dir, package);
         let control = program::noninteractive_command(layout, "dpkg-deb")
             .arg("-f")
-            .arg(&path)
+            .arg(dir.join(&file.path))
             .output()
             .await?;
-        index.push_str(&render_index_entry(id, package, &control)?);
+        index.push_str(&render_index_entry(id, package, &control, &file)?);
     }
     durable::write_world_readable_file(&dir.join("Packages"), &index)?;
     durable::write_world_readable_file(
@@ -298,12 +317,12 @@ pub fn clear_staged_packages(layout: &SystemPathLayout, id: &PlanId) -> Result<(
     parts.iter().try_for_each(|part| durable::remove_file_or_dir(&dir.join(part)))
 }
 
-/// Renders a package's entry in `Packages`: its control data, plus the file name, size and digest
-/// from the plan.
+/// Renders a package's entry in `Packages`: its control data, plus the file name, size and digest.
 fn render_index_entry(
     id: &PlanId,
     package: &PackageChange,
     control: &str,
+    DebFile { path, sha256, size }: &DebFile,
 ) -> Result<String, AptError> {
     let expected = (package.name.as_str(), package.arch.as_str(), package.to.as_str());
     if control::stanza_name_arch_version(control) != Some(expected) {
@@ -311,13 +330,8 @@ fn render_index_entry(
             format!("{} contains a different package than the plan specifies", deb_name(package));
         return Err(AptError::Damaged { id: id.clone(), why });
     }
-    Ok(format!(
-        "{}\nFilename: debs/{}\nSize: {}\nSHA256: {}\n\n",
-        control.trim_end(),
-        deb_name(package),
-        package.size,
-        package.sha256
-    ))
+    let (control, path) = (control.trim_end(), path.display());
+    Ok(format!("{control}\nFilename: {path}\nSize: {size}\nSHA256: {sha256}\n\n"))
 }
 
 pub(super) fn render_release_file(suite: &str, index: &str) -> String {
@@ -391,11 +405,12 @@ mod tests {
     fn an_index_entry_carries_the_plans_digest_and_refuses_another_package() {
         let plan = sample_plan();
         let control = "Package: a\nArchitecture: all\nVersion: 1\nDescription: x\n y\n";
-        let entry = render_index_entry(&plan.id, &plan.packages[0], control).unwrap();
+        let file = DebFile::choose(Path::new("/nonexistent"), &plan.packages[0]);
+        let entry = render_index_entry(&plan.id, &plan.packages[0], control, &file).unwrap();
         let expected = format!("Filename: debs/a_all.deb\nSize: 7\nSHA256: {}\n\n", "0".repeat(64));
         assert!(entry.starts_with(control.trim_end()) && entry.ends_with(&expected), "{entry}");
         let other = control.replace("Version: 1", "Version: 3");
-        let error = render_index_entry(&plan.id, &plan.packages[0], &other).unwrap_err();
+        let error = render_index_entry(&plan.id, &plan.packages[0], &other, &file).unwrap_err();
         assert!(matches!(error, AptError::Damaged { .. }), "{error:?}");
     }
 }

@@ -10,7 +10,7 @@ use lockkeeper_packages::{plans, refusal::SimulationDifference};
 use super::{
     AptError,
     download::download_packages,
-    installed,
+    installed, recompressed,
     repository::{self, LocalRepository},
     saved_packages,
     simulation::{SimulatedInstall, Simulation, is_apt_name_for},
@@ -43,6 +43,11 @@ pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), Ap
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;
     stage.sync_to_disk()?;
+    if rollback_shortage.is_none() && recompressed::has_spare_room(layout, plan, saved_bytes) {
+        for package in &plan.packages {
+            recompressed::make_copy(layout, &repository::deb_path(stage.dir(), package)).await;
+        }
+    }
     match rollback_shortage {
         Some(shortage) => {
             let why = space::describe_rollback_shortage(layout, &shortage).await;

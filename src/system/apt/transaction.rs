@@ -21,7 +21,7 @@ use super::{
     exact::{WriteWatcher, capture},
     installed,
     locks::{self, DailyLock},
-    log_errors,
+    log_errors, recompressed,
     repair::{self, DpkgState},
     repository::{self, LocalRepository},
     simulation::Simulation,
@@ -61,6 +61,7 @@ pub async fn prepare_installation(
         Ok(lock) => lock,
         Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
     };
+    recompressed::discard_copies_if_short(layout, &plan)?;
     let mut watcher = capture::record_file_changes_before_retry(layout, id)?;
     let log = TransactionLog::open(layout.plan_dir(id).join("apply.log"))?;
     if repair::has_unfinished_dpkg_work(layout).await? {

@@ -126,6 +126,37 @@ async fn apt_refuses_a_deb_that_is_tampered_with_after_verification() {
 }
 
 #[tokio::test]
+async fn an_xz_package_is_installed_from_its_zstd_copy_if_that_is_intact() {
+    let names = ["cut", "intact", "lost", "plain", "unfinished"];
+    let archive = Archive::with(&names.map(|name| Package::new(name, "1")));
+    let system = System::with(&archive, &names);
+    let content = |name: &str| name.repeat(100_000);
+    archive.publish(&names.map(|name| {
+        let package =
+            Package::new(name, "2").file(&format!("opt/{name}"), content(name).as_bytes());
+        if name == "plain" { package } else { package.compressed_with_xz() }
+    }));
+    let plan = check_and_stage(&system).await;
+    let copies = system.layout.plan_dir(&plan.id).join("debs/zstd");
+    let whole = fs::read(copies.join("cut_all.deb")).unwrap();
+    fs::write(copies.join("cut_all.deb"), &whole[..whole.len() - 9]).unwrap();
+    fs::remove_file(copies.join("lost_all.deb")).unwrap();
+    fs::write(copies.join("unfinished_all.sha256"), "").unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
+    let index = repository::read_staged_packages_index(&system.layout, &plan.id).unwrap();
+    for name in names {
+        assert_eq!(
+            index.contains(&format!("debs/zstd/{name}_all.deb")),
+            name == "intact",
+            "{index}"
+        );
+        assert!(system.read(&format!("opt/{name}")) == content(name), "{name}");
+    }
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
+    assert!(!system.root().join("opt/intact").exists());
+}
+
+#[tokio::test]
 async fn a_tampered_index_in_the_staging_directory_has_no_effect() {
     let (_archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;

@@ -41,6 +41,7 @@ pub struct Package {
     scripts: Vec<(String, String)>,
     files: Vec<(String, Vec<u8>)>,
     conffiles: Vec<String>,
+    is_xz: bool,
 }
 
 impl Package {
@@ -54,11 +55,16 @@ impl Package {
             scripts: Vec::new(),
             files: vec![file],
             conffiles: Vec::new(),
+            is_xz: false,
         }
     }
 
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub fn compressed_with_xz(self) -> Self {
+        Self { is_xz: true, ..self }
     }
 
     pub fn arch(mut self, arch: &str) -> Self {
@@ -125,7 +131,7 @@ impl Package {
         let version = self.version.replace(':', "-");
         let deb = dir.join(format!("{}_{version}_{}.deb", self.name, self.arch));
         run(Command::new("dpkg-deb")
-            .args(["--root-owner-group", "-Znone", "-b"])
+            .args(["--root-owner-group", if self.is_xz { "-Zxz" } else { "-Znone" }, "-b"])
             .arg(tree.path())
             .arg(&deb));
         deb

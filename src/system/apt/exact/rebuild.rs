@@ -9,7 +9,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fs::File,
-    io::{self, BufWriter, Read, Seek, SeekFrom, Write},
+    io::{self, BufWriter, Read, Write},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
@@ -34,6 +34,7 @@ use super::{
     root::{SystemRoot, ignore_not_found},
 };
 use crate::{
+    deb_writer,
     exact::paths::{percent_decode_to_os_string, split_dir_and_file_name},
     repository,
 };
@@ -81,7 +82,7 @@ impl PackageRebuilder {
             .map_err(PackageError::io("read", DPKG_INFO_DIR))?;
         let deb = File::create(&deb_path).map_err(failed())?;
         let mut deb = BufWriter::with_capacity(1 << 20, deb);
-        let start = write_deb_up_to_data_tar(&mut deb, &control).map_err(failed())?;
+        let start = deb_writer::begin_deb(&mut deb, &control).map_err(failed())?;
         let mut data = DebDataTarWriter {
             tar: Builder::new(CountingWriter { inner: deb, position: start }),
             rollback_dir: &self.rollback_dir,
@@ -104,7 +105,8 @@ impl PackageRebuilder {
                 _ => PackageError::io("read", &location)(error),
             })?;
         }
-        data.tar.into_inner().and_then(|written| finish_deb(written, start)).map_err(failed())?;
+        let deb = data.tar.into_inner().map_err(failed())?.inner;
+        deb_writer::finish_deb(deb, "data.tar", start).map_err(failed())?;
         self.files.extend(data.files);
         Ok(())
     }
@@ -283,34 +285,4 @@ impl Write for CountingWriter {
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
     }
-}
-
-/// Returns the header of a member of an ar(5) archive. All members written here have an even size,
-/// so none needs padding.
-fn ar_member_header(name: &str, size: u64) -> String {
-    format!("{name:<16}{:<12}{:<6}{:<6}{:<8}{size:<10}`\n", 0, 0, 0, 100_644)
-}
-
-/// Writes a .deb up to the content of `data.tar`, and returns the offset of that content.
-fn write_deb_up_to_data_tar(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
-    writeln!(deb, "!<arch>\n{}2.0", ar_member_header("debian-binary", 4))?;
-    deb.write_all(ar_member_header("control.tar", control.len() as u64).as_bytes())?;
-    deb.write_all(control)?;
-    deb.write_all(ar_member_header("data.tar", 0).as_bytes())?;
-    deb.stream_position()
-}
-
-/// Completes a .deb by filling in the size of `data.tar`, whose content begins at `start`.
-fn finish_deb(
-    CountingWriter { inner: mut deb, position }: CountingWriter,
-    start: u64,
-) -> io::Result<()> {
-    let header = ar_member_header("data.tar", position - start);
-    let expected = ar_member_header("data.tar", 0).len();
-    if header.len() != expected {
-        return Err(io::Error::other("it is too large for the package format"));
-    }
-    deb.seek(SeekFrom::Start(start - expected as u64))?;
-    deb.write_all(header.as_bytes())?;
-    deb.flush()
 }

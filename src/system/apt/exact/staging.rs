@@ -8,7 +8,9 @@ use lockkeeper_host::{layout::SystemPathLayout, mounts};
 use lockkeeper_packages::PackageError;
 
 use super::manifest::{ManifestMoment, PathsByPackage};
-use crate::{exact::paths::percent_encode_bytes, program::noninteractive_command, repository};
+use crate::{
+    exact::paths::percent_encode_bytes, program::noninteractive_command, repository::DebFile,
+};
 
 /// Returns whether a plan has a staging manifest, which older versions of lockkeeper did not write.
 pub(crate) fn has_staging_manifest(layout: &SystemPathLayout, id: &PlanId) -> bool {
@@ -20,9 +22,9 @@ pub async fn list_paths_in_staged_debs(
     layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<PathsByPackage, PackageError> {
-    let mut shipped = PathsByPackage::new();
+    let (mut shipped, dir) = (PathsByPackage::new(), layout.plan_dir(&plan.id));
     for package in &plan.packages {
-        let deb = repository::deb_path(&layout.plan_dir(&plan.id), package);
+        let deb = dir.join(DebFile::choose(&dir, package).path);
         shipped
             .entry(package.name.clone())
             .or_default()
