@@ -47,6 +47,11 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
+    /// Not generic, so that the parser is optimized for speed with this crate: a hub runs it for each machine.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+
     /// Returns whether the machine only reports to the fleet, and takes no part in its lock.
     #[must_use]
     pub fn takes_no_slot(&self) -> bool {
@@ -328,6 +333,13 @@ pub struct RelayedRecord {
     pub record: std::sync::Arc<NodeRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contact: Option<Box<HubContact>>,
+}
+
+impl RelayedRecord {
+    /// See [`NodeRecord::from_json`].
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
 }
 
 /// What the request that brought a record has shown about its sender.

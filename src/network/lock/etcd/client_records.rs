@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, hash::BuildHasher as _};
 use etcd_client::{GetOptions, KeyValue};
 use lockkeeper_fleet::record::RelayedRecord;
 
-use super::{EtcdStore, NODE_RECORD_PAGE_SIZE, RecordCache, overview::parse_json_value_or_warn};
+use super::{EtcdStore, NODE_RECORD_PAGE_SIZE, RecordCache, overview::parse_or_warn};
 use crate::error::LockStoreError;
 
 /// Fewer records are read again, which takes one request.
@@ -26,7 +26,9 @@ impl EtcdStore {
                     let hash = hasher.hash_one(kv.value());
                     let known = earlier.remove(kv.key()).filter(|(known, _)| *known == hash);
                     let relayed = known.map(|(_, relayed)| relayed);
-                    if let Some(relayed) = relayed.or_else(|| parse_json_value_or_warn(&kv)) {
+                    if let Some(relayed) =
+                        relayed.or_else(|| parse_or_warn(&kv, RelayedRecord::from_json))
+                    {
                         visit(&relayed);
                         found.insert(kv.key().to_vec(), (hash, relayed));
                     }
@@ -41,7 +43,7 @@ impl EtcdStore {
                 return Ok(());
             }
         }
-        let parse = |kv| parse_json_value_or_warn(&kv).iter().for_each(&mut visit);
+        let parse = |kv| parse_or_warn(&kv, RelayedRecord::from_json).iter().for_each(&mut visit);
         self.for_each_record(&prefix, parse).await
     }
 

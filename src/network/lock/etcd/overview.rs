@@ -8,7 +8,7 @@ use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_G
 use lockkeeper_fleet::{
     missing::MissingMachines,
     overview::{Fleet, FleetMachine},
-    record::RelayedRecord,
+    record::{NodeRecord, RelayedRecord},
 };
 use lockkeeper_host::clock;
 use serde::de::DeserializeOwned;
@@ -42,7 +42,9 @@ impl EtcdStore {
             };
             let silent_secs = (!alive.contains(&node)).then(silence);
             let moved_to_hub = silent_secs.is_some() && fleet.machines.contains_key(&node);
-            if let Some(record) = parse_json_value_or_warn(&kv).filter(|_| !moved_to_hub) {
+            if let Some(record) =
+                parse_or_warn(&kv, NodeRecord::from_json).filter(|_| !moved_to_hub)
+            {
                 fleet.machines.insert(
                     node,
                     FleetMachine { silent_secs, ..FleetMachine::new_reporting(record) },
@@ -147,13 +149,14 @@ impl EtcdStore {
             .await?
             .kvs()
             .first()
-            .and_then(parse_json_value_or_warn))
+            .and_then(|kv| parse_or_warn(kv, |json| serde_json::from_slice(json))))
     }
 }
 
-pub(super) fn parse_json_value_or_warn<T: DeserializeOwned>(kv: &KeyValue) -> Option<T> {
+pub(super) fn parse_or_warn<T>(
+    kv: &KeyValue,
+    parse: fn(&[u8]) -> serde_json::Result<T>,
+) -> Option<T> {
     let key = || String::from_utf8_lossy(kv.key());
-    serde_json::from_slice(kv.value())
-        .inspect_err(|error| tracing::warn!("cannot read {}: {error}", key()))
-        .ok()
+    parse(kv.value()).inspect_err(|error| tracing::warn!("cannot read {}: {error}", key())).ok()
 }

@@ -171,11 +171,13 @@ impl CachedFleetReader {
         let problems = notify::delivery_problems(self.store(), self.lock.outbox.as_deref()).await?;
         let (mut fleet, mut fixes) = (self.store().read_fleet().await?, self.fixes.lock().await);
         self.lock.complete_fleet(&mut fleet).await;
-        fixes.forget_unused(&fleet);
-        for _ in 0..FixDocuments::ROUNDS {
+        for round in 0..FixDocuments::ROUNDS {
             let missing = fixes.missing(&fleet);
             if missing.is_empty() {
                 break;
+            }
+            if round == 0 {
+                fixes.forget_unused(&fleet);
             }
             self.store().visit_documents(missing, |id, text| fixes.add(id, text)).await?;
         }
