@@ -10,15 +10,18 @@ MAKEFLAGS += --no-print-directory
 
 VERSION := $(shell sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 ARCH := $(shell dpkg --print-architecture)
-# cargo's, for the programs in the packages; `quick` takes half the time, and `dev` is that of `make test` and `make demo`.
+# cargo's, for the programs in the packages; `quick` builds faster, `dbgsym` adds the debugging packages, and `dev` is that of
+# `make test` and `make demo`.
 ifeq ($(MAKECMDGOALS),demo)
 PROFILE ?= dev
+else ifneq ($(filter lint-deb,$(MAKECMDGOALS)),)
+PROFILE ?= dbgsym
 endif
 PROFILE ?= release
 PACKAGES := build$(if $(filter-out release,$(PROFILE)),/$(PROFILE))
 DEB := $(PACKAGES)/lockkeeper_$(VERSION)_$(ARCH).deb
 HUB_DEB := $(PACKAGES)/lockkeeper-hub_$(VERSION)_$(ARCH).deb
-# They are built with the other two. Ubuntu's debhelper names them *.ddeb.
+# Some profiles build them with the other two. Ubuntu's debhelper names them *.ddeb.
 DBGSYM_DEBS = $(shell find $(dir $(DEB)) -maxdepth 1 -name '*-dbgsym_$(VERSION)_$(ARCH).*deb')
 SOURCES := Cargo.toml Cargo.lock scripts/install $(shell find src units -type f) \
 	$(wildcard debian/*.dirs debian/*.install debian/*.links debian/*.postinst)
@@ -65,14 +68,14 @@ demo-base:
 build: needs-build
 	$(PROGRAMS)
 
-## deb: the packages of the agent and of the hub, and their debugging symbols, in build/
+## deb: the packages of the agent and of the hub, in build/; PROFILE=dbgsym: with debugging symbols, in build/dbgsym/
 deb: needs-deb $(DEB) $(HUB_DEB)
 	@printf '%s\n' $(DEB) $(HUB_DEB)
 
 $(DEB) $(HUB_DEB) &: $(DEB_SOURCES)
 	$(PROGRAMS)
 	mkdir -p $(PACKAGES)
-	DEB_RULES_REQUIRES_ROOT=no LOCKKEEPER_BIN_DIR=$(BIN_DIR) LOCKKEEPER_DEB_DIR=$(PACKAGES) debian/rules binary
+	DEB_RULES_REQUIRES_ROOT=no LOCKKEEPER_PROFILE=$(PROFILE) LOCKKEEPER_BIN_DIR=$(BIN_DIR) LOCKKEEPER_DEB_DIR=$(PACKAGES) debian/rules binary
 
 ## install: installs on this machine without a package; takes PREFIX and DESTDIR
 install: $(BINS)

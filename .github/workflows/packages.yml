@@ -30,7 +30,7 @@ jobs:
       - name: Check that the tag is the packages' version
         if: github.ref_type == 'tag'
         run: test "$GITHUB_REF_NAME" = "v$(dpkg-parsechangelog --show-field Version | cut -d - -f 1)"
-      - run: make deb lint-deb
+      - run: make deb lint-deb PACKAGES=build
       - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.arch }}
