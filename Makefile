@@ -309,6 +309,10 @@ bench-packages: needs-bench-packages
 	$(SUDO) env "PATH=$$PATH" benches/packages
 	$(SUDO) env "PATH=$$PATH" benches/rollback
 
+## bench-outage: the time out of service for an update and for a failed one, compared with a script that runs apt-get
+bench-outage: needs-lab $(DEB)
+	$(SUDO) benches/outage --deb $(DEB)
+
 ## bench-lock: the lock in etcd, compared with the least that etcd can do
 bench-lock: needs-bench-lock $(BINS)
 	cargo run --release --locked --example lock -- $(BIN_DIR)/rebootctl
