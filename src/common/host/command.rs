@@ -242,7 +242,8 @@ impl HostCommand {
 
     /// Runs the program and streams its standard output into `sink`. A non-zero exit status is an error.
     pub async fn copy_output_to(mut self, sink: &mut impl io::Write) -> Result<(), CommandError> {
-        let line = command_line_for_error(&self.shell_line());
+        let line = self.shell_line();
+        let line = || command_line_for_error(&line);
         let copy = async {
             let mut child = self.inner.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
             let mut buffer = vec![0; 64 << 10];
@@ -258,10 +259,10 @@ impl HostCommand {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => {
                 let (status, stderr) = (status.to_string(), "its output is incomplete".to_owned());
-                Err(CommandError::Status { program, status, stderr, line })
+                Err(CommandError::Status { program, status, stderr, line: line() })
             }
             Ok(Err(source)) => Err(CommandError::Start { program, source }),
-            Err(_) => Err(CommandError::TimedOut { program, limit, line }),
+            Err(_) => Err(CommandError::TimedOut { program, limit, line: line() }),
         }
     }
 
