@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import shutil
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 
 from . import blocks
@@ -28,6 +29,17 @@ def give(node: Node, deb: Path) -> None:
     for package in (deb, hub_of(deb)):
         shutil.copy(package, node.path("/root/build"))
     node.write("/etc/apt/apt.conf.d/99yes", YES)
+
+
+def set_hour(node: Node, hour: int) -> str:
+    """Moves a machine to the time zone in which it is this hour, and returns the zone. The nodes have the host's clock."""
+    ahead = (hour - datetime.now(UTC).hour + 12) % 24 - 12
+    # The sign in these names is the opposite of the offset.
+    zone = f"Etc/GMT{-ahead:+d}"
+    link = node.path("/etc") / "localtime"
+    link.unlink(missing_ok=True)
+    link.symlink_to(f"/usr/share/zoneinfo/{zone}")
+    return zone
 
 
 def types_its_pages(scenario: Callable[[Lab], None]) -> Callable[[Lab], None]:

@@ -6,10 +6,9 @@ import json
 import re
 import time
 from contextlib import closing
-from datetime import UTC, datetime
 from pathlib import Path
 
-from lab import hubs, page, terminal
+from lab import hubs, manual, page, terminal
 from lab.bad_versions import TIMEOUT, WebServers
 from lab.browser import Browser
 from lab.fleet import Lab, each
@@ -30,8 +29,8 @@ def scenario(lab: Lab) -> None:
     first.script("apt-get -qy install /root/build/lockkeeper-hub_*.deb", timeout=300)
     [join] = re.findall(r"rebootctl join lockkeeper://\S+", hubs.run(first, "init", "--join", "--address", first.address))
     each([second, third], lambda node: node.script(join))
-    zone = zone_in_which_it_is_morning()
-    each(nodes, lambda node: wait_for_tonight(node, zone))
+    zone, *_ = each(nodes, lambda node: manual.set_hour(node, 8))
+    each(nodes, wait_for_tonight)
     with closing(Repo(lab.dir / "security", lab.net, PORT + 1)) as security, closing(Browser(lab.net, lab.dir / "browser")) as browser:
         security.release = lab.repo.release | {"Label": "Debian-Security", "Codename": f"{servers.packages.suite}-security"}
         each(nodes, lambda node: security.trust(node, "security"))
@@ -69,13 +68,7 @@ def files_of(debs: dict[str, Deb]) -> dict[str, Path]:
     return {name: deb.file for name, deb in debs.items()}
 
 
-def zone_in_which_it_is_morning() -> str:
-    """The sign in these names is the opposite of the offset."""
-    return f"Etc/GMT{-((8 - datetime.now(UTC).hour + 12) % 24 - 12):+}"
-
-
-def wait_for_tonight(node: Node, zone: str) -> None:
-    node.script(f"ln -sf /usr/share/zoneinfo/{zone} /etc/localtime")
+def wait_for_tonight(node: Node) -> None:
     node.write("/etc/lockkeeper/conf.d/99-tonight.toml", 'packages.after_rollback = "halt"\n[[window]]\nstart = "03:00"\nlength = "2h"\n')
     node.script("rebootctl config check; systemctl restart lockkeeperd")
 

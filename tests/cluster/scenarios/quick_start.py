@@ -9,7 +9,6 @@ o'clock in the morning.
 import shutil
 import time
 from contextlib import closing
-from datetime import datetime, timezone
 
 from lab import manual
 from lab.fleet import Lab, on
@@ -30,7 +29,7 @@ def scenario(lab: Lab) -> None:
         node = ubuntu.node("web-1", boot=64)
         node.path("/etc/apt/sources.list.d/lab.sources").unlink()
         node.write("/etc/apt/apt.conf.d/99yes", manual.YES)
-        at_night(node)
+        manual.set_hour(node, 3)
         node.start()
         archive.build()
         node.wait_up()
@@ -81,13 +80,3 @@ def first_update(lab: Lab, node: Node, own: dict[str, str]) -> None:
     failed = [line for line in node.journal("-u", "lockkeeper*").splitlines() if "Failed with result" in line]
     assert not failed, f"no service of ours fails when the machine reboots: {failed}"
     lab.say(f"from `apt install` to an update that is installed and confirmed: {took:.0f} s")
-
-
-def at_night(node: Node) -> None:
-    """Puts a machine that has not booted yet where it is past three o'clock in the morning."""
-    hour = datetime.now(timezone.utc).hour
-    # In these names the sign is the other way round: Etc/GMT-2 is two hours ahead.
-    ahead = (3 - hour + 12) % 24 - 12
-    zone = node.path("/etc/localtime")
-    zone.unlink(missing_ok=True)
-    zone.symlink_to(f"/usr/share/zoneinfo/Etc/GMT{-ahead:+d}")
