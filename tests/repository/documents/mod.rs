@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
 mod markdown;
+mod promises;
 mod shell;
 
 use std::{
