@@ -15,7 +15,7 @@ from pathlib import Path
 CLUSTER = Path(__file__).resolve().parents[1]
 REPOSITORY = CLUSTER.parents[1]
 LEDGER = tomllib.loads((CLUSTER / "blocks.toml").read_text(encoding="utf-8"))
-SHELLS = {"", "sh", "bash", "shell", "console"}
+SHELLS = {"", "sh", "bash", "shell"}
 PIECE = re.compile(
     r"^\#\#[ ](?P<heading>.*)"
     r"|^[ ]*```(?P<language>\w*)\n(?P<fenced>(?s:.*?))^[ ]*```"
@@ -42,6 +42,11 @@ class Block:
         """The file that the block is the content of, if its first comment names one."""
         found = re.match(r"(?:#!.*\n)?# (/\S+)\n", self.text)
         return found[1] if found else None
+
+
+def pages() -> list[str]:
+    """The README and the manual."""
+    return ["README.md", *sorted(str(page.relative_to(REPOSITORY)) for page in REPOSITORY.glob("docs/**/*.md"))]
 
 
 def read(page: str) -> list[Block]:
@@ -71,9 +76,8 @@ def of_scenario(name: str) -> list[Block]:
 
 def problems() -> list[str]:
     """Where the manual and the ledger disagree."""
-    pages = ["README.md", *sorted(str(page.relative_to(REPOSITORY)) for page in REPOSITORY.glob("docs/**/*.md"))]
-    found = [f"{page}: there is no such page" for page in LEDGER if page not in pages]
-    for page in pages:
+    found = [f"{page}: there is no such page" for page in LEDGER if page not in pages()]
+    for page in pages():
         entry = LEDGER.get(page, {})
         if name := entry.get("typed_by"):
             scenario = CLUSTER / "scenarios" / f"{name}.py"

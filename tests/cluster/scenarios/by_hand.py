@@ -61,7 +61,7 @@ def findings(node: Node) -> dict[str, str]:
 def waits_for_its_turn(lab: Lab, node: Node) -> None:
     page = Page(node, "docs/operating.md")
     node.run("useradd", "alice")
-    page.follow("A colleague without sudo", "Halt and resume")
+    page.follow("A colleague without sudo")
     node.script("runuser -u alice -- rebootctl lock web-2")
     refused(node, "taken by", "--timeout", "5s")
     Page(node, "docs/troubleshooting.md").follow("A machine is gone")

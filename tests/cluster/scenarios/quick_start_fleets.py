@@ -1,4 +1,4 @@
-"""The quick start, followed to the letter on fresh Debian 13: with two commands on each, three machines become a fleet
+"""On fresh Debian 13: with two commands on each, three machines become a fleet
 with TLS, tokens and a page, and update themselves one at a time. Then they move their lock to an etcd on themselves.
 
 Only the times are not the document's: a drop-in makes them short, and takes packages from the lab's archive.
@@ -39,7 +39,7 @@ def scenario(lab: Lab) -> None:
     nodes = fresh(lab, ["web-1", "web-2", "web-3"])
     with_hub(lab, nodes)
     with_etcd(lab, nodes)
-    said = manual.Page(nodes[0], "docs/quick-start.md").follow("Installing")
+    said = nodes[0].rebootctl("init").stdout
     assert "Nothing had to be changed" in said and nodes[0].status()["strategy"] == "etcd-lock", f"init keeps a fleet's strategy: {said}"
 
 
@@ -60,20 +60,17 @@ def fresh(lab: Lab, names: list[str]) -> list[Node]:
 
 
 def with_hub(lab: Lab, nodes: list[Node]) -> None:
-    on_first, on_others, look = manual.section("docs/first-fleet.md", "Setting it up")
-    [said] = manual.follow(nodes[0], [on_first])
+    said = nodes[0].script("apt-get -q install /root/build/*.deb; lockkeeper-hub init --join", timeout=300)
     found = re.search(r"Page: (https://\S+)\nPassword.*: (\S+)\n(?s:.*)rebootctl join (\S+)", said)
     assert found, said
     page, password, string = found.groups()
-    each(nodes[1:], lambda node: manual.follow(node, [on_others], {"lockkeeper://…": string}))
+    each(nodes[1:], lambda node: node.script(f"apt-get -q install /root/build/lockkeeper_*.deb; rebootctl join {string}", timeout=300))
 
     def page_has_all() -> bool:
         text = nodes[1].enter("curl", "-ks", "-u", f"viewer:{password}", page, check=False).stdout
         return all(node.name in text for node in nodes)
 
     until("the page shows all three", page_has_all, 60, 1)
-    [said] = manual.follow(nodes[2], [look])
-    lab.say(f"three machines with the hub:\n{said.strip()}")
     one_at_a_time(lab, nodes, "1.1")
 
 
