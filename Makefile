@@ -221,6 +221,10 @@ test-oldest: needs-lab $(DEB)
 test-look-alike: needs-lab $(DEB)
 	$(SUDO) tests/cluster/ubuntu-archive --deb $(DEB)
 
+## test-arm64: builds the programs for arm64, and runs the unit tests with qemu-user; needs micromamba
+test-arm64: needs-arm64
+	scripts/test-arm64
+
 ## lint-workflows: checks GitHub's workflows with actionlint; needs micromamba
 lint-workflows:
 	scripts/lint-workflows
@@ -249,7 +253,7 @@ test-newer-apt: needs-test-system
 
 ## test-long: all of the above, or those in PARTS, before a release; takes hours, and continues where it stopped
 LONG_PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak nights test-oldest test-next fuzz $(VMS:%=boot-%)
-LONG_PARTS += doc test-look-alike lint-workflows demo
+LONG_PARTS += doc test-look-alike test-arm64 lint-workflows demo
 test-long:
 	@scripts/test-long $(or $(PARTS),$(LONG_PARTS))
 
