@@ -16,26 +16,32 @@ use lockkeeper_packages::{
     file_system::{SpaceRequirement, find_shortage},
 };
 
-use super::{AptError, deb_writer, program::noninteractive_command};
+use super::{AptError, deb_writer, hooks::AptHooks, program::noninteractive_command};
 
 const DIRECTORY: &str = "zstd";
 /// The copies must not take space that the update needs, so this many times its download must be free.
 const FREE_SPACE_FACTOR: u64 = 12;
 const XZ_FOOTER: &[u8; 2] = b"YZ";
 
-/// Returns whether the disk has plenty of room for a plan's copies, besides `reserved` bytes.
-pub(crate) fn has_spare_room(layout: &SystemPathLayout, plan: &Plan, reserved: u64) -> bool {
+/// Returns whether the disk has plenty of room for a plan's copies, besides `reserved` bytes, and no hook
+/// of apt needs the archive's own files.
+pub(crate) async fn are_copies_harmless(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+    reserved: u64,
+) -> bool {
     let bytes = plan.download_bytes().saturating_mul(FREE_SPACE_FACTOR).saturating_add(reserved);
     let needed = SpaceRequirement::new(layout.plan_dir(&plan.id), bytes);
     matches!(find_shortage(vec![needed]), Ok(None))
+        && !AptHooks::read_from_apt_config(layout).await.may_inspect_package_files()
 }
 
-/// Deletes a plan's copies if the disk has filled up since staging.
-pub(crate) fn discard_copies_if_short(
+/// Deletes a plan's copies if they are no longer harmless.
+pub(crate) async fn discard_harmful_copies(
     layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<(), AptError> {
-    if has_spare_room(layout, plan, 0) {
+    if are_copies_harmless(layout, plan, 0).await {
         return Ok(());
     }
     durable::remove_file_or_dir(&layout.plan_dir(&plan.id).join("debs").join(DIRECTORY))

@@ -43,7 +43,9 @@ pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), Ap
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;
     stage.sync_to_disk()?;
-    if rollback_shortage.is_none() && recompressed::has_spare_room(layout, plan, saved_bytes) {
+    if rollback_shortage.is_none()
+        && recompressed::are_copies_harmless(layout, plan, saved_bytes).await
+    {
         for package in &plan.packages {
             recompressed::make_copy(layout, &repository::deb_path(stage.dir(), package)).await;
         }

@@ -61,7 +61,7 @@ pub async fn prepare_installation(
         Ok(lock) => lock,
         Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
     };
-    recompressed::discard_copies_if_short(layout, &plan)?;
+    recompressed::discard_harmful_copies(layout, &plan).await?;
     let mut watcher = capture::record_file_changes_before_retry(layout, id)?;
     let log = TransactionLog::open(layout.plan_dir(id).join("apply.log"))?;
     if repair::has_unfinished_dpkg_work(layout).await? {

@@ -157,6 +157,18 @@ async fn an_xz_package_is_installed_from_its_zstd_copy_if_that_is_intact() {
 }
 
 #[tokio::test]
+async fn a_hook_that_checks_digests_gets_the_archives_own_file() {
+    let archive = Archive::with(&[Package::new("app", "1")]);
+    let system = System::with(&archive, &["app"]);
+    archive.publish(&[Package::new("app", "2").compressed_with_xz()]);
+    let plan = check_and_stage(&system).await;
+    assert!(system.layout.plan_dir(&plan.id).join("debs/zstd/app_all.deb").exists());
+    let hook = format!("xargs sha256sum | grep -q {}", plan.packages[0].sha256);
+    system.write("etc/apt/apt.conf.d/approved", &format!("DPkg::Pre-Install-Pkgs:: \"{hook}\";\n"));
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
+}
+
+#[tokio::test]
 async fn a_tampered_index_in_the_staging_directory_has_no_effect() {
     let (_archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
