@@ -21,6 +21,8 @@ use super::{AptError, deb_writer, hooks::AptHooks, program::noninteractive_comma
 const DIRECTORY: &str = "zstd";
 /// The copies must not take space that the update needs, so this many times its download must be free.
 const FREE_SPACE_FACTOR: u64 = 12;
+/// A copy that would be more than this many times as large as its original is given up.
+const MAX_GROWTH: u64 = FREE_SPACE_FACTOR / 2;
 const XZ_FOOTER: &[u8; 2] = b"YZ";
 
 /// Returns whether the disk has plenty of room for a plan's copies, besides `reserved` bytes, and no hook
@@ -82,6 +84,23 @@ fn ends_with_xz(deb: &Path) -> io::Result<bool> {
     Ok(footer == *XZ_FOOTER)
 }
 
+/// A writer that fails when more than `left` bytes are written.
+struct Limited<W> {
+    writer: W,
+    left: u64,
+}
+
+impl<W: io::Write> io::Write for Limited<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.left = self.left.checked_sub(bytes.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
+        self.writer.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.writer.flush()
+    }
+}
+
 async fn recompress(
     layout: &SystemPathLayout,
     original: &Path,
@@ -98,10 +117,11 @@ async fn recompress(
     durable::create_dir(copy.parent().unwrap_or(copy))?;
     let mut deb = BufWriter::new(File::create(copy).map_err(failed())?);
     let start = deb_writer::begin_deb(&mut deb, &control).map_err(failed())?;
-    let mut data = zstd::Encoder::new(deb, 1).map_err(failed())?;
+    let left = fs::metadata(original).map_err(failed())?.len().saturating_mul(MAX_GROWTH);
+    let mut data = zstd::Encoder::new(Limited { writer: deb, left }, 1).map_err(failed())?;
     data.include_checksum(true).map_err(failed())?;
     extract("--fsys-tarfile", original).copy_output_to(&mut data).await?;
-    let deb = data.finish().map_err(failed())?;
+    let deb = data.finish().map_err(failed())?.writer;
     deb_writer::finish_deb(deb, "data.tar.zst", start).map_err(failed())?;
     // Only a copy that this machine's dpkg can read gets a digest.
     extract("--fsys-tarfile", copy).copy_output_to(&mut io::sink()).await?;

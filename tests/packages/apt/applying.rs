@@ -1,7 +1,7 @@
 //! Tests that an apt transaction installs exactly the staged packages, whatever has changed since
 //! staging.
 
-use std::{fs, time::Duration};
+use std::{fs, io::Read as _, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_apt::{repository, transaction};
@@ -165,6 +165,21 @@ async fn a_hook_that_checks_digests_gets_the_archives_own_file() {
     assert!(system.layout.plan_dir(&plan.id).join("debs/zstd/app_all.deb").exists());
     let hook = format!("xargs sha256sum | grep -q {}", plan.packages[0].sha256);
     system.write("etc/apt/apt.conf.d/approved", &format!("DPkg::Pre-Install-Pkgs:: \"{hook}\";\n"));
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
+}
+
+#[tokio::test]
+async fn a_copy_that_grows_far_beyond_its_original_is_given_up() {
+    let archive = Archive::with(&[Package::new("app", "1")]);
+    let system = System::with(&archive, &["app"]);
+    // xz finds the repetitions, and zstd's window is too small for them.
+    let mut noise = vec![0; 600_000];
+    fs::File::open("/dev/urandom").unwrap().read_exact(&mut noise).unwrap();
+    archive.publish(&[Package::new("app", "2")
+        .file("opt/app", &noise.repeat(10))
+        .compressed_with_xz()]);
+    let plan = check_and_stage(&system).await;
+    assert!(!system.layout.plan_dir(&plan.id).join("debs/zstd/app_all.deb").exists());
     assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 }
 
