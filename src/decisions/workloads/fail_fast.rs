@@ -13,9 +13,9 @@ const WORKLOAD_RECOVERED_AFTER: Duration = Duration::from_secs(15);
 /// about another machine, these do not end by waiting.
 pub const LOADER_ERROR_LIMIT: Duration = Duration::from_secs(10);
 
-/// Returns whether `message` quotes glibc's dynamic loader refusing to run a program.
+/// Returns whether `message` is from glibc's dynamic loader refusing to run a program.
 #[must_use]
-pub fn quotes_loader_error(message: &str) -> bool {
+pub fn is_loader_error(message: &str) -> bool {
     ["error while loading shared libraries: ", "symbol lookup error: ", "' not found (required by "]
         .iter()
         .any(|phrase| message.contains(phrase))
@@ -81,7 +81,7 @@ mod tests {
             ("db: /lib/libc.so.6: version `GLIBC_2.38' not found (required by db)", true),
             ("cannot connect to /run/db.sock: not found", false),
         ] {
-            assert_eq!(quotes_loader_error(message), expected, "{message}");
+            assert_eq!(is_loader_error(message), expected, "{message}");
         }
     }
 

@@ -16,6 +16,13 @@ from .harmless_noise import FAILING_BY_THEMSELVES, MAKE_THEM_FAIL
 
 POOL, PAGE, DATABASE, ROUTE = "lab-pool", "lab-page", "lab-database", "lab-route"
 TOOL, APP, REBOOTS = "lab-tool", "lab-app", "lab-reboots"
+SHOP = "lab-shop"
+NEEDS_DATABASE = """#!/bin/sh
+echo 'helper: error while loading shared libraries: libgone.so.2: cannot open shared object file' >&2
+[ -e /run/database-away ] || exec sleep infinity
+echo 'cannot connect to the database' >&2
+exit 1
+"""
 SOCKET = "/run/php/shop.sock"
 CLUSTER = "postgresql@15-main.service"
 MORE = "/etc/lockkeeper/conf.d/more.toml"
@@ -47,6 +54,7 @@ def scenario(lab: Lab) -> None:
         lost_route_fails_fast,
         unrelated_failures_roll_nothing_back,
         later_crash_is_a_problem,
+        passing_fault_is_forgiven,
         exempted_service_is_not_fixed,
         mistyped_name_fails,
         kept_back_fix_is_not_nothing_to_do,
@@ -115,6 +123,20 @@ def later_crash_is_a_problem(server: Cases) -> None:
     node.rebootctl("rollback", "--yes", "--now", "--wait")
     node.script("systemctl reset-failed")
     assert on(node, "1.0", [APP]) and node.rebootctl("healthy").stdout == "healthy\n"
+
+
+def passing_fault_is_forgiven(server: Cases) -> None:
+    """The service's database is away for longer than the loader's errors are waited for, and a helper has such an error."""
+    node = server.node
+    unit = SERVICE_UNIT.format(name=SHOP, start=f"/usr/bin/{SHOP}\nRestart=always\nRestartSec=1")
+    files = {f"/usr/bin/{SHOP}": NEEDS_DATABASE.encode(), f"/lib/systemd/system/{SHOP}.service": unit.encode()}
+    start = START_SERVICE.format(name=SHOP)
+    server.lab.repo.files(SHOP, "1.0", files, postinst=start)
+    server.lab.publish()
+    server.lab.install([node], [SHOP])
+    away = "touch /run/database-away; systemd-run --on-active=25 --timer-property=AccuracySec=1 rm /run/database-away"
+    server.lab.repo.files(SHOP, "2.0", files, postinst=f"{away}\n{start}")
+    server.update("done", 'grace = "1s"\nsettle = "4s"\ntimeout = "2m"', timeout=120)
 
 
 def exempted_service_is_not_fixed(server: Cases) -> None:

@@ -17,7 +17,7 @@ use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
 use lockkeeper_workloads::{
     baseline::BaselineFact,
     check,
-    fail_fast::{FailureStreaks, LOADER_ERROR_LIMIT, quotes_loader_error},
+    fail_fast::{FailureStreaks, LOADER_ERROR_LIMIT, is_loader_error},
     record::{SystemdUnit, Units, WorkloadRecord},
     remote_commands::{self, Callers},
     restore_policy::RestoreMode,
@@ -237,14 +237,15 @@ pub(crate) async fn attribute_failures_to_packages(
     }
     let lasting = violations.iter().filter(|violation| !violation.may_come_late);
     errors.extend(lasting.map(|violation| (violation.fact.name(), violation.text.clone())));
-    let cannot_load = |unit: &String| {
-        let mut own = report.failing.iter().filter(|text| is_message_about_workload(text, unit));
-        own.any(|text| quotes_loader_error(text))
-    };
     let touched = found.map(Attribution::touched_units).unwrap_or_default();
-    let unloadable = touched.into_iter().filter(cannot_load);
-    let unloadable: Vec<_> =
-        unloadable.map(|unit| (format!("loading {unit}"), String::new())).collect();
+    let mut unloadable = Vec::new();
+    for unit in report.missing_units().filter(|unit| touched.contains(*unit)) {
+        // A service that prints more after the loader's error has only lost a helper.
+        let last = context.systemd.unit_log_tail_since_start(unit, PREVIOUS_ATTEMPT_AGE, 1).await;
+        if last.is_some_and(|line| is_loader_error(&line)) {
+            unloadable.push((format!("loading {unit}"), String::new()));
+        }
+    }
     report.conclusive = context.keeps_failing_alike(&errors, Duration::MAX).await
         || context.keeps_failing_alike(&unloadable, LOADER_ERROR_LIMIT).await;
 }
