@@ -45,6 +45,9 @@ pub struct ServiceMemory {
     /// The failing services that the last update has changed, and since when there have been any.
     pub late_failures: BTreeSet<String>,
     late_since: Option<Timestamp>,
+    /// When a cycle last ended with a healthy machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified: Option<Timestamp>,
 }
 
 impl ServiceMemory {
@@ -97,6 +100,17 @@ impl ServiceMemory {
         self.late_since = (!names.is_empty()).then(|| self.late_since.unwrap_or(now));
         self.late_failures = names;
         self.late_since
+    }
+
+    /// Returns whether `event` is a failure that the last cycle has seen the workload recover from. That is
+    /// not so if the workload was failing before, because the cycle does not wait for such a one.
+    #[must_use]
+    pub fn is_overcome(&self, event: &WorkloadEvent) -> bool {
+        event.kind == WorkloadEventKind::Failed
+            && self.verified.is_some_and(|at| event.at < at)
+            && self.expected.contains(&event.name)
+            && !self.down_since.contains_key(&event.name)
+            && !self.accepted.contains(&event.name)
     }
 
     /// Stops counting the failures of `names`.

@@ -470,6 +470,7 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn confirm_update(&self, plan: &str) -> Result<(), Error> {
         let plan = changes::load_plan(&self.context, parse_optional_plan_id(plan)?.as_ref())?;
+        in_service::note_verified(&self.context).await;
         let _guard = self.packages_lock.preempt().await;
         changes::confirm_begun(self, None).await?;
         // The next check lifts a pin that is left, so a failure must not skip the rest.

@@ -26,6 +26,7 @@ exit 1
 SOCKET = "/run/php/shop.sock"
 CLUSTER = "postgresql@15-main.service"
 MORE = "/etc/lockkeeper/conf.d/more.toml"
+SERVICE_MEMORY = "/var/lib/lockkeeper-executor/in-service.json"
 SITE = f"""
 server {{ listen 443 ssl; server_name shop.example.com; root /srv/shop; include snippets/snakeoil.conf;
     location / {{ include fastcgi_params; fastcgi_param SCRIPT_FILENAME /srv/shop/index.php; fastcgi_pass unix:{SOCKET}; }} }}
@@ -134,9 +135,16 @@ def passing_fault_is_forgiven(server: Cases) -> None:
     server.lab.repo.files(SHOP, "1.0", files, postinst=start)
     server.lab.publish()
     server.lab.install([node], [SHOP])
+    node.write(MORE, "fleet.keep_majority = true\n")
+    server.configure()
+    until("it is watched", lambda: node.rebootctl("healthy", check=False) and SHOP in (node.read(SERVICE_MEMORY) or ""))
     away = "touch /run/database-away; systemd-run --on-active=25 --timer-property=AccuracySec=1 rm /run/database-away"
     server.lab.repo.files(SHOP, "2.0", files, postinst=f"{away}\n{start}")
     server.update("done", 'grace = "1s"\nsettle = "4s"\ntimeout = "2m"', timeout=120)
+    try:
+        assert node.rebootctl("healthy", check=False).stdout == "healthy\n", node.explain()
+    finally:
+        node.write(MORE, "")
 
 
 def exempted_service_is_not_fixed(server: Cases) -> None:

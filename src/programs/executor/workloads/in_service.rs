@@ -35,6 +35,16 @@ pub(crate) async fn accept_faults(context: &ExecutorContext, names: &[&str]) -> 
     or_dbus_failed_error(save_memory(context, &memory))
 }
 
+/// Notes that a cycle has found the machine healthy.
+pub(crate) async fn note_verified(context: &ExecutorContext) {
+    let _guard = context.service_memory_lock.lock().await;
+    let mut memory = load_memory(context);
+    memory.verified = Some(clock::wall_clock_now());
+    if let Err(error) = save_memory(context, &memory) {
+        warn!("{}", format_error_chain(&error));
+    }
+}
+
 /// Looks only for late failures, unless the agent `watches_all` that the machine runs.
 pub(crate) async fn report_service(
     context: &ExecutorContext,
@@ -93,8 +103,9 @@ async fn observe_units(
     units.retain(|name, _| !matches_any_glob(&context.ignore, name));
     let troubled = units.values().filter(|unit| unit.active == "failed" || unit.restarts > 0);
     let troubled: Vec<String> = troubled.map(|unit| unit.name.clone()).collect();
-    let (events, now) =
-        (systemd.unit_journal_events(None, &troubled).await, clock::wall_clock_now());
+    let mut events = systemd.unit_journal_events(None, &troubled).await;
+    events.retain(|event| !memory.is_overcome(event));
+    let now = clock::wall_clock_now();
     Ok(units
         .iter()
         .filter_map(|(name, unit)| Some((name.clone(), condition_of_unit(unit, &events, now)?)))
