@@ -34,10 +34,6 @@ const SOFT_REBOOT_PACKAGES: [&str; 18] = [
     "systemd-sysv",
 ];
 
-/// Packages that require a reboot only to load a new kernel, so kexec is enough.
-const KEXEC_REBOOT_PACKAGES: [&str; 1] = ["linux-base"];
-const KERNEL_PACKAGE_PREFIXES: [&str; 2] = ["linux-image-", "linux-modules-"];
-
 /// The faster alternatives to a full reboot that the administrator allows (`reboot.fast`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -209,14 +205,8 @@ pub fn all_reboot_reasons(facts: &RebootKindInputs<'_>) -> Vec<String> {
 }
 
 fn is_kernel_reboot_reason(reason: RebootReason<'_>) -> bool {
-    match reason {
-        RebootReason::Package(name) => {
-            KEXEC_REBOOT_PACKAGES.contains(&name)
-                || KERNEL_PACKAGE_PREFIXES.iter().any(|start| name.starts_with(start))
-        }
-        RebootReason::Kernel { .. } | RebootReason::Livepatched => true,
-        RebootReason::Service(_) | RebootReason::Other(_) => false,
-    }
+    reason.is_about_kernel()
+        || matches!(reason, RebootReason::Package(name) if name.starts_with("linux-modules-"))
 }
 
 fn is_userspace_reboot_reason(reason: RebootReason<'_>) -> bool {
@@ -410,6 +400,8 @@ mod tests {
             vec!["linux-image-6.1.0-56-amd64 asks for a reboot", DBUS_PACKAGE_REBOOT_REASON],
             vec!["linux-base asks for a reboot"],
             vec![&*kernel, "linux-modules-6.8.0-51-generic asks for a reboot"],
+            vec!["linux-binary-6.19.6+deb14-amd64 asks for a reboot"],
+            vec!["linux-modules-extra-6.8.0-51-generic asks for a reboot"],
             vec![&*build],
         ] {
             let kind = choose(&reasons, false, NEXT_KERNEL);
