@@ -19,6 +19,7 @@ use lockkeeper_core::{
         plan::DataStep,
         stalled::{MaintainerScriptProcess, MaintainerScriptSample, MaintainerScriptWatch},
     },
+    reason::Reason,
     time::Now,
 };
 use support::{
@@ -414,4 +415,19 @@ fn an_update_that_converts_data_is_not_rolled_back_and_says_why() {
         text.contains("db-server from 1 to 2 converts data, so it is not rolled back"),
         "{text}"
     );
+}
+
+#[test]
+fn a_failure_is_called_the_same_only_if_all_of_it_remains() {
+    let first = "a is failed: “bad port”; b is failed; log: a.log";
+    for (second, expected) in [
+        (first, "the same failure"),
+        ("a is failed: “bad port”; log: a.log", "a is failed"),
+        ("b is failed; log: b.log", "b is failed; log: b.log"),
+        ("b is failed; c is failed", "c is failed"),
+    ] {
+        let [before, after] = [first, second].map(Reason::from_stored_line);
+        let joined = failure_reason::join_failure_reasons(&before, "then", &after);
+        assert_eq!(String::from(joined), format!("{first}; then: {expected}"));
+    }
 }

@@ -64,13 +64,18 @@ pub fn shorten_failure_reason(reason: &Reason) -> Reason {
 }
 
 /// Joins two failure reasons as `first; link: second`, within [`MAX_FAILURE_REASON_BYTES`]. Clauses of `second`
-/// that already occur in `first` are dropped.
+/// that already occur in `first` are dropped. If it has no others, it says whether all or only a part remains.
 #[must_use]
 pub fn join_failure_reasons(first: &Reason, link: &str, second: &Reason) -> Reason {
+    let (remaining, log) = (second.summary(), second.log());
     let second = second.fitted(|line| {
         let is_new = |clause: &&str| !first.split("; ").any(|known| known == *clause);
-        let new: Vec<&str> = line.split("; ").filter(is_new).collect();
-        if new.is_empty() { "the same failure".to_owned() } else { new.join("; ") }
+        let mut new: Vec<&str> = line.split("; ").filter(is_new).collect();
+        if new.iter().all(|clause| log.as_deref().is_some_and(|log| clause.ends_with(log))) {
+            let is_same = remaining == first.summary();
+            new.insert(0, if is_same { "the same failure" } else { remaining.as_str() });
+        }
+        new.join("; ")
     });
     let cut = |reason: &Reason, bytes| reason.fitted(|line| shorten_by_cutting_middle(line, bytes));
     let room = MAX_FAILURE_REASON_BYTES.saturating_sub(link.len() + "; : ".len());
