@@ -185,3 +185,20 @@ fn failed_rollback_halts_the_group() {
         assert_eq!((halted.rollback, halted.denied.len()), (None, 0));
     }
 }
+
+#[test]
+fn rollback_that_leaves_a_package_unconfigured_is_not_called_an_installation() {
+    let mut report = HealthReport::default();
+    report.details.unconfigured.extend(["web".to_owned()]);
+    let mut state = advance_to_phase("verifying");
+    for outcome in [
+        EffectOutcome::Verified(report),
+        EffectOutcome::Confirmed,
+        EffectOutcome::Undrained,
+        EffectOutcome::Released,
+    ] {
+        state = complete_effect(&state, outcome).state;
+    }
+    let text = gate::request_status(&state, &quick_policy()).unwrap().describe().unwrap();
+    assert!(text.starts_with("rolled back, but not finished: web is back"), "{text}");
+}

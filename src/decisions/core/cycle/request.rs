@@ -10,6 +10,8 @@ use crate::{lock::order::FleetOrder, packages::named::NamedPackages, reason::Rea
 
 /// Begins the reason why a machine that has nothing more to install still lacks the fix.
 pub const NOT_FIXED: &str = "not fixed";
+/// Begins the reason why a rollback that has restored the old versions is no success.
+pub(crate) const ROLLBACK_UNFINISHED: &str = "rolled back, but not finished";
 
 /// A request to check for updates, and to install them without waiting for a window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -95,7 +97,12 @@ impl RequestStatus {
     pub fn describe(&self) -> Option<Reason> {
         use RequestOutcome::{Aborted, Cancelled, Refused};
         let outcome = match self.outcome? {
-            Refused if self.reason.starts_with(NOT_FIXED) => return Some(self.reason.clone()),
+            Refused
+                if self.reason.starts_with(NOT_FIXED)
+                    || self.reason.starts_with(ROLLBACK_UNFINISHED) =>
+            {
+                return Some(self.reason.clone());
+            }
             Refused | Cancelled | Aborted if self.changed => "installed, but not finished",
             outcome => outcome.describe(),
         };

@@ -7,7 +7,7 @@ use crate::{
         consequence::{Consequence, OldVersions, Subject, consequence_of},
         failure_reason, gate,
         quarantine::{Blame, SuspectEvidence},
-        request::RequestOutcome,
+        request::{ROLLBACK_UNFINISHED, RequestOutcome},
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
         verdict::{Verdict, VerdictCode},
     },
@@ -186,8 +186,9 @@ impl StateMachine<'_> {
             return;
         };
         if let Some(package) = report.details.unconfigured.first() {
-            let why =
-                format!("{package} is back, but cannot be configured: see `rebootctl status`");
+            let why = format!(
+                "{ROLLBACK_UNFINISHED}: {package} is back, but cannot be configured: see `rebootctl status`"
+            );
             self.note_request_outcome(RequestOutcome::Refused, why);
         }
         if job.plan.is_none() || job.is_rollback() || job.is_cleared {
