@@ -76,6 +76,17 @@ fn kind_of(job: &Job) -> CycleKind {
     }
 }
 
+fn find_abort_reason(state: &State, job: &Job) -> Option<Reason> {
+    if job.is_rollback() {
+        return state.rollback.as_ref()?.refused.as_ref().map(Reason::from);
+    }
+    let mut postponed = state.changes.postponed.iter();
+    let refused = postponed.find(|last| Some(&last.update.id) == job.plan.as_ref());
+    refused
+        .map(|last| Reason::from(&last.why))
+        .or_else(|| Some(state.hold_off.as_ref()?.why.text.clone()))
+}
+
 fn seconds_between(from: Timestamp, to: Timestamp) -> Option<u64> {
     u64::try_from(to.as_second() - from.as_second()).ok()
 }
@@ -126,6 +137,13 @@ impl OpenCycle {
         self.is_confirmed =
             matches!(state.phase, Phase::Verifying { .. } | Phase::Confirming { .. });
         match &state.phase {
+            Phase::Returning { ended: CycleOutcome::Aborted, .. } => {
+                self.entry.outcome = LoggedOutcome::Aborted;
+                if let Some(why) = find_abort_reason(state, job) {
+                    self.entry.reason = why.truncated(MAX_REASON_BYTES);
+                }
+                return;
+            }
             Phase::Draining { .. } | Phase::Recording { .. } | Phase::Returning { .. } => return,
             Phase::Undoing { .. } if job.is_rollback() => {}
             Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } => {

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 
 use lockkeeper_core::{
     change::Change,
-    cycle::state::{CycleOutcome, FailureCause, Phase, State},
+    cycle::{
+        state::{CycleOutcome, CycleStartDelay, FailureCause, Phase, State},
+        verdict::{Verdict, VerdictCode},
+    },
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
         plan::{Plan, testing::sample_package_change},
@@ -100,6 +103,11 @@ fn record_cycle(phases: &str, ended: CycleOutcome, hours: i64) -> Option<UpdateL
                 halted: true,
                 healthy_since: None,
             },
+            "refused" => {
+                let why = Verdict::new(VerdictCode::ApplyRefused, "apt is busy");
+                state.hold_off = Some(CycleStartDelay { until: now(NOON, 30_000).mono, why });
+                Phase::Returning { job, ended }
+            }
             "releasing" => Phase::Releasing { job, ended },
             _ => Phase::Steady,
         };
@@ -132,6 +140,10 @@ fn each_cycle_that_changes_the_machine_is_logged_with_its_outcome() {
     let repaired = record_cycle("applying failed", CycleOutcome::Done, 2).unwrap();
     assert_eq!(repaired.reason, "repaired after a failure: nginx is down");
     assert_eq!(record_cycle("draining", CycleOutcome::Aborted, 2), None);
+    assert_eq!(record_cycle("draining refused", CycleOutcome::Aborted, 2), None);
+
+    let aborted = record_cycle("draining applying refused", CycleOutcome::Aborted, 2).unwrap();
+    assert_eq!((aborted.outcome, &*aborted.reason), (LoggedOutcome::Aborted, "apt is busy"));
 }
 
 #[test]
