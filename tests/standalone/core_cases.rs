@@ -688,3 +688,27 @@ fn manual_apply_starts_immediately_and_reboots_only_if_needed() {
     let finished = State { staged: None, ..with_running_effect(asked, Phase::Steady) };
     assert_eq!(step(&finished, &policy, noon, Event::Tick).state.immediate_apply_since, None);
 }
+
+#[test]
+fn refusal_ends_when_changed_rules_have_staged_a_plan() {
+    let refusal = done(EffectId(7), EffectOutcome::ApplyRefused("run a reload".to_owned()));
+    let refused = step(&applying_state(1), &policy("web-1"), now(NIGHT, 1000), refusal).state;
+    let noon = now(NOON, 10_000_000);
+    for (staged_by, in_force, is_reported) in [
+        (SELECTION_RULES_ID, SELECTION_RULES_ID, true),
+        ("edited", SELECTION_RULES_ID, true),
+        ("edited", "edited", false),
+    ] {
+        let mut state = State { phase: Phase::Steady, hold_off: None, ..refused.clone() };
+        state.staged = staged_state(noon).staged;
+        staged_by.clone_into(&mut state.staged.as_mut().unwrap().choice);
+        let policy = Policy { selection_rules_id: in_force.to_owned(), ..policy("web-1") };
+        let state = step(&state, &policy, noon, Event::Tick).state;
+        let explanation = explain_agent_state(&state, &policy, noon);
+        assert_eq!(
+            explanation.find(VerdictCode::UpdateWaits).is_some(),
+            is_reported,
+            "{staged_by}, {in_force}"
+        );
+    }
+}

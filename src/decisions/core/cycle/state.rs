@@ -314,6 +314,9 @@ pub struct RefusedUpdate {
     pub since: Timestamp,
     /// The packages of the refused update.
     pub packages: Vec<KeptBackPackage>,
+    /// The [`StagedPlan::choice`] of the refused update, if that is known.
+    #[serde(default)]
+    pub choice: Option<String>,
 }
 
 /// A pause before the agent's next attempt to start a cycle.

@@ -251,12 +251,14 @@ impl StateMachine<'_> {
         let staged = self.state.staged.as_ref().filter(|staged| staged.plan.id == *plan);
         let before = self.state.refused.take();
         let since = before.as_ref().map_or(self.now.wall, |before| before.since);
+        let choice = staged.map(|staged| staged.choice.clone());
+        let choice = choice.or_else(|| before.as_ref()?.choice.clone());
         let packages = match staged {
             Some(staged) => Change::from(&staged.plan)
                 .kept_back(&KeepBackReason::new(KeepBackCode::Refused, why)),
             None => before.map(|before| before.packages).unwrap_or_default(),
         };
-        self.state.refused = Some(RefusedUpdate { why: why.to_owned(), since, packages });
+        self.state.refused = Some(RefusedUpdate { why: why.to_owned(), since, packages, choice });
     }
 
     /// Discards the staged plan, which must not be installed as it is, and schedules an update

@@ -235,6 +235,7 @@ self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY })
         self.review_late_failure();
         self.review_found_changes();
         self.expire_install_request();
+        self.forget_outdated_refusal();
         self.start_update_check_if_due();
         self.reevaluate_pending_work();
         self.end_request_if_over();

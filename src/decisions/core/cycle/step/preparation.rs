@@ -70,6 +70,14 @@ impl StateMachine<'_> {
         self.state.preparation.next_check = self.state.preparation.next_check.min(latest);
     }
 
+    /// Forgets the refusal of a plan that other rules had selected, once those in force have staged one.
+    pub(super) fn forget_outdated_refusal(&mut self) {
+        let rules = &self.policy.selection_rules_id;
+        if self.state.staged.as_ref().is_some_and(|staged| staged.choice == *rules) {
+            self.state.refused.take_if(|old| old.choice.as_ref().is_some_and(|id| id != rules));
+        }
+    }
+
     pub(super) fn handle_check_or_staging_outcome(&mut self, outcome: EffectOutcome) {
         match (self.state.preparation.task.clone(), outcome) {
             (
