@@ -377,3 +377,19 @@ fn a_newer_version_of_the_suspect_is_the_way_out_after_a_data_step() {
         assert_eq!(Recovery::from_state(&state, &policy("web-1")).unwrap().way_out, expected);
     }
 }
+
+#[test]
+fn failed_machine_soon_stops_listing_its_installed_plan_as_staged() {
+    let mut agent = Agent::verifying(false);
+    agent.policy.roll_back = false;
+    agent.answer(with_suspect());
+    agent.write_to(&Quarantine::default(), true);
+    agent.answer(EffectOutcome::Halted);
+    agent.now.mono = agent.now.mono.plus(Duration::from_secs(30));
+    agent.send(Event::Tick);
+    let PreparationTask::Checking { id } = agent.state.preparation.task else {
+        panic!("no check is running")
+    };
+    agent.send(done(id, checked(None, Evidence::No)));
+    assert_eq!((agent.state.phase.name(), agent.state.staged.is_some()), ("failed", false));
+}

@@ -15,6 +15,8 @@ use crate::{
 /// The interval between health polls on a failed node. It must be shorter than the executor's idle
 /// timeout, because the executor tracks restart loops in memory from one poll to the next.
 const FAILED_NODE_HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// How soon a failed node checks for updates. Until then, its failed plan counts as staged.
+const FAILED_NODE_CHECK_DELAY: Duration = Duration::from_secs(30);
 
 impl StateMachine<'_> {
     pub(super) fn handle_restore_workloads_outcome(&mut self, job: Job, outcome: EffectOutcome) {
@@ -177,6 +179,10 @@ impl StateMachine<'_> {
         }
         if job.is_cleared && cause != FailureCause::Reboot {
             return self.return_to_service(job);
+        }
+        if self.state.staged_plan_of(&job).is_some() {
+            let next_check = &mut self.state.preparation.next_check;
+            *next_check = self.now.mono.plus(FAILED_NODE_CHECK_DELAY).min(*next_check);
         }
         // Discard the lock store snapshot, which may predate the halt.
         self.state.store.view = None;
