@@ -24,6 +24,7 @@ mod expected;
 mod failures;
 mod fleet;
 mod golden;
+mod halted_queues;
 mod invariants;
 mod late_failure;
 mod login;

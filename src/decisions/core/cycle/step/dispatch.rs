@@ -26,7 +26,13 @@ impl StateMachine<'_> {
                 let keep = gate::pending_job(&self.state, self.policy).is_some_and(|job| {
                     gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
                 });
-                if !keep {
+                if !keep || gate::blocks_other_group(&self.state, &self.policy.node) {
+                    // The snapshot's order of the queues must not count against the next tickets.
+                    for view in
+                        self.state.store.view.iter_mut().flat_map(|views| views.values_mut())
+                    {
+                        view.queue.clear();
+                    }
                     self.enter_phase(Phase::Leaving);
                 }
             }
