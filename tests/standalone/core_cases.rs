@@ -712,3 +712,20 @@ fn refusal_ends_when_changed_rules_have_staged_a_plan() {
         );
     }
 }
+
+#[test]
+fn degraded_group_stays_reported_after_a_manual_check_until_it_has_recovered() {
+    let (noon, policy) = (now(NOON, 10_000_000), policy("web-1"));
+    let why = Verdict::new(VerdictCode::GroupDegraded, "web-2 is out of service");
+    let mut waiting = staged_state(noon);
+    waiting.hold_off = Some(CycleStartDelay { until: MonotonicTime(10_030_000), why });
+    let is_reported = |state: &State| {
+        explain_agent_state(state, &policy, noon).find(VerdictCode::GroupDegraded).is_some()
+    };
+    let check = || Event::Admin(AdminRequest::Check);
+    let checking = step(&waiting, &policy, noon, check()).state;
+    assert!(is_reported(&checking));
+    assert!(!is_reported(&step(&checking, &policy, noon, Event::GroupRecovered).state));
+    let in_window = step(&waiting, &policy, now(NIGHT, 10_000_000), check()).state;
+    assert_eq!(in_window.phase.name(), "probing", "a check must still end the pause");
+}

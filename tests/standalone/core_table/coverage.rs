@@ -67,6 +67,7 @@ fn event_index(event: &Event) -> usize {
         Event::ServicesStopped(_) => 24,
         Event::QuarantineInstalled(_) => 25,
         Event::Ordered { .. } => 26,
+        Event::GroupRecovered => 27,
     }
 }
 
@@ -140,7 +141,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        27,
+        28,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
 }

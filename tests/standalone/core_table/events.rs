@@ -86,6 +86,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("old code unknown", Event::OldCode(None)),
         ("names matched", Event::NamesMatched(NamedPackages::default())),
         ("no late failure", Event::LateFailure(None)),
+        ("group recovered", Event::GroupRecovered),
         ("stale drained", done(STALE_EFFECT_ID, EffectOutcome::Drained)),
     ]
 }

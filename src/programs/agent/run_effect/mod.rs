@@ -184,7 +184,9 @@ impl EffectRunner {
                 let staged = staging::StagingContents::of_staged(state, pending);
                 let pull_wait = container_images::pull_wait(state);
                 let plans = state.plans_to_try_again();
+                let application = turn::build_application(&context, state);
                 Box::pin(async move {
+                    turn::review_last_wait(&context, &application).await;
                     context.prepare_retries(&plans).await;
                     check::check_for_updates(context, last, staged, only, pull_wait).await
                 })

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
-        blocker::BlockerProbeResult, state::State, verdict::VerdictCode, versions::versions_to_try,
+        blocker::BlockerProbeResult, event::Event, state::State, verdict::VerdictCode,
+        versions::versions_to_try,
     },
     health::Evidence,
     lock::trials::MAX_VERSIONS_IN_TRIAL,
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::{context::EffectContext, error::EffectError};
-use crate::quarantine::STORE_TIMEOUT;
+use crate::{input::DriverInput, quarantine::STORE_TIMEOUT};
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// The time that another machine gets to look at its services, once it has seen the roll call.
@@ -56,6 +57,16 @@ pub(super) async fn ask_before_queueing(
     application.is_out_of_service |= entitles_to_turn(context.outage.as_ref());
     let answer = timeout(STORE_TIMEOUT, Box::pin(context.store.apply_for_turn(&application))).await;
     answer.ok()?.ok()?.map(as_blocker)
+}
+
+/// Tells the state machine if the fleet has held up its last attempt, and no longer would.
+pub(super) async fn review_last_wait(context: &EffectContext, application: &Application) {
+    if application.has_waited
+        && let Ok(Ok(None)) =
+            timeout(STORE_TIMEOUT, Box::pin(context.store.apply_for_turn(application))).await
+    {
+        let _ = context.inputs.send(DriverInput::Event(Event::GroupRecovered));
+    }
 }
 
 /// Waits for the answers to a roll call, if one is needed. Without a blocker, the first trial has begun.

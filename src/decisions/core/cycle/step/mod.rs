@@ -126,6 +126,14 @@ impl<'a> StateMachine<'a> {
                     self.state.store.error.as_ref().map_or(self.now.wall, |(_, since)| *since);
                 self.state.store.error = Some((text, since));
             }
+            // During a window, the next attempt finds that out itself, and with a roll call.
+            Event::GroupRecovered if self.state.phase != Phase::Steady => {}
+            Event::GroupRecovered => {
+                let now = self.now.mono;
+                self.state.hold_off.take_if(|old| {
+                    old.until <= now && old.why.has_code(VerdictCode::GroupDegraded)
+                });
+            }
             Event::Admin(request) => self.handle_admin_request(request),
             Event::Install(request) => self.request_installation(request),
             Event::Ordered { id, request } => self.take_own_order(id, request),
@@ -338,16 +346,15 @@ self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY })
     }
 
     /// Clears the back-off for a manual check. The pause after an administrator cancelled a cycle
-    /// stays in force.
+    /// stays in force, and a degraded group stays reported until [`Event::GroupRecovered`].
     fn clear_backoff(&mut self) {
-        if self
-            .state
-            .hold_off
-            .as_ref()
-            .is_some_and(|hold_off| !hold_off.why.has_code(VerdictCode::CalledOff))
-        {
-            self.state.hold_off = None;
-        }
+        let until = self.now.mono;
+        self.state.hold_off =
+            self.state.hold_off.take().and_then(|old| match old.why.known_code() {
+                Some(VerdictCode::CalledOff) => Some(old),
+                Some(VerdictCode::GroupDegraded) => Some(CycleStartDelay { until, ..old }),
+                _ => None,
+            });
         self.state.aborted_cycles = 0;
         self.state.next_attempt.not_before = None;
     }
