@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::{
     image_name::{is_same_image_reference, short_image_id},
-    packages::plan::{DataStep, PlanId},
+    packages::{
+        kernel_name::kernel_release_from_package_name,
+        plan::{DataStep, PlanId},
+    },
     quarantine::{Quarantine, QuarantineEntry},
 };
 use lockkeeper_workloads::container_images::journal::{
@@ -175,6 +178,22 @@ impl DeniedUpdates {
         }
     }
 
+    /// Returns the denials of the failed kernels among the `lifted` versions of the quarantine. A kernel that
+    /// an administrator has rolled back stays denied.
+    #[must_use]
+    pub fn find_lifted_kernels(&self, lifted: &[QuarantineEntry]) -> DenialsToLift {
+        let versions = lifted.iter().flat_map(|entry| &entry.versions);
+        let names = versions.flat_map(|own| own.packages.iter().chain([&own.named.name]));
+        let kernels: BTreeSet<&str> =
+            names.map(String::as_str).filter_map(kernel_release_from_package_name).collect();
+        let mut packages = self.packages.clone();
+        packages.retain(|name| {
+            kernel_release_from_package_name(name).is_some_and(|release| kernels.contains(release))
+                && !self.rollbacks.values().any(|rolled_back| rolled_back.contains(name))
+        });
+        DenialsToLift { packages, ..DenialsToLift::default() }
+    }
+
     fn not_denied_error(&self, plans: &BTreeSet<PlanId>, name: &str) -> LiftDenialError {
         let all = DenialsToLift {
             releases: self.releases.keys().cloned().collect(),
@@ -237,6 +256,8 @@ impl DenialsToLift {
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+    use lockkeeper_core::packages::version::NamedVersion;
     use lockkeeper_workloads::container::ContainerEngine;
 
     use super::*;
@@ -345,5 +366,33 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert_eq!(nothing, "\"web\" is not denied here, nor is anything else");
+    }
+
+    #[test]
+    fn lifting_the_quarantine_allows_only_a_failed_kernel_that_was_not_rolled_back() {
+        let (failed, rolled_back) = ("linux-image-6.1.0-41-amd64", "linux-image-6.1.0-42-amd64");
+        let denials = DeniedUpdates {
+            packages: [failed, rolled_back, "lab-app"].map(str::to_owned).into(),
+            rollbacks: [(sample_plan_id("dddddd"), [rolled_back.to_owned()].into())].into(),
+            ..DeniedUpdates::default()
+        };
+        for (name, package, is_allowed) in [
+            (failed, None, true),
+            ("linux-signed-amd64", Some(failed), true),
+            ("linux-image-6.1.0-43-amd64", None, false),
+            (rolled_back, None, false),
+            ("lab-app", None, false),
+        ] {
+            let version = NamedVersion::new(name, "1");
+            let mut entry =
+                QuarantineEntry::new([version], None, ("web-1", ""), Timestamp::UNIX_EPOCH);
+            entry.versions[0].packages.extend(package.map(str::to_owned));
+            let allowed = denials.find_lifted_kernels(&[entry]).packages;
+            assert_eq!(
+                allowed,
+                is_allowed.then(|| failed.to_owned()).into_iter().collect::<BTreeSet<_>>(),
+                "{name}"
+            );
+        }
     }
 }

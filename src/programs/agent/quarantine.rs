@@ -3,17 +3,25 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lockkeeper_api::agent::QuarantineDoc;
+use lockkeeper_api::{Json, agent::QuarantineDoc, executor::ExecutorProxy};
 use lockkeeper_core::{
-    cycle::{event::Event, state::State},
+    cycle::{event::Event, state::State, verdict::VerdictCode},
     error::format_error_chain,
     quarantine::{Lift, Quarantine, QuarantineChange},
 };
 use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_selection::denied::DeniedUpdates;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::debug;
 
-use super::{input::DriverInput, publisher::NodeRecordPublisher, snapshot::AgentSnapshot};
+use super::{
+    executor_calls::{
+        ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, quick_query,
+    },
+    input::DriverInput,
+    publisher::NodeRecordPublisher,
+    snapshot::AgentSnapshot,
+};
 
 /// How long work that can do without the lock store waits for it.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,6 +53,27 @@ pub(super) async fn apply_change(
             LockStoreError::Unusable { message: message.to_owned() }
         }),
     }
+}
+
+/// Allows another trial of a failed kernel that is still installed, if an administrator's `change` has lifted
+/// it. `before` is from before that change, and has no `kernel-failed` while a cycle changes the machine.
+pub(super) async fn allow_lifted_kernel(
+    bus: &zbus::Connection,
+    before: &AgentSnapshot,
+    change: &QuarantineChange,
+) -> Result<(), ExecutorCallError> {
+    if let QuarantineChange::Lift(lift) = change
+        && before.explanation.find(VerdictCode::KernelFailed).is_some()
+    {
+        let executor = ExecutorProxy::new(bus).await?;
+        let denials: DeniedUpdates = quick_query(executor.list_denied_updates()).await?;
+        let lifted = before.state.quarantine.all().selected_by(&lift.name);
+        let kernels = Json::new(&denials.find_lifted_kernels(&lifted))
+            .map_err(ExecutorCallError::Argument)?;
+        call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.allow_denied_updates(kernels))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Lifts the entries whose versions work here after all, if a check has ended between the states `old` and `new`.

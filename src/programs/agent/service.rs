@@ -491,7 +491,12 @@ impl ControlMethods for AgentCallContext {
     async fn change_quarantine(&self, change: Json<QuarantineChange>) -> fdo::Result<()> {
         let invalid =
             |error| fdo::Error::InvalidArgs(format!("invalid change to the quarantine: {error}"));
-        self.apply_quarantine_change(change.parse().map_err(invalid)?).await?;
+        let change: QuarantineChange = change.parse().map_err(invalid)?;
+        let before = self.snapshots.borrow().clone();
+        self.apply_quarantine_change(change.clone()).await?;
+        Box::pin(quarantine::allow_lifted_kernel(&self.bus, &before, &change))
+            .await
+            .map_err(error_to_dbus)?;
         self.send_admin_request(AdminRequest::Check).await
     }
 
