@@ -729,3 +729,12 @@ fn degraded_group_stays_reported_after_a_manual_check_until_it_has_recovered() {
     let in_window = step(&waiting, &policy, now(NIGHT, 10_000_000), check()).state;
     assert_eq!(in_window.phase.name(), "probing", "a check must still end the pause");
 }
+
+#[test]
+fn waiting_installation_is_not_labelled_as_a_reboot() {
+    let (noon, policy) = (now(NOON, 10_000_000), policy("web-1"));
+    let asked = step(&staged_state(noon), &policy, noon, Event::Admin(AdminRequest::Apply)).state;
+    let explanation = explain_agent_state(&asked, &policy, noon);
+    let code = &explanation.find(VerdictCode::RebootRequested).unwrap().code;
+    assert_eq!(lockkeeper_fleet::wording::label_verdict(code).1, "a request is waiting");
+}

@@ -256,7 +256,7 @@ verdict_codes! {
         run("Correct the files if they have errors. To apply them", "systemctl reload lockkeeperd");
     /// A requested reboot, rehearsal, rollback or immediate installation is waiting; the text says
     /// why.
-    RebootRequested = "reboot-requested", Normal, "reboot requested";
+    RebootRequested = "reboot-requested", Normal, "a request is waiting";
     /// An update failed on this machine, and another one is staged. It is installed after
     /// `rebootctl resume`.
     CureStaged = "cure-staged", Normal, "cure staged";
