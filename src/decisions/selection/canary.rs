@@ -191,7 +191,7 @@ impl CanarySoakTracker {
     pub fn record_liveness(&mut self, alive: bool, now: Timestamp) -> Option<Verdict> {
         self.silent_since = (!alive).then(|| self.silent_since.unwrap_or(now).min(now));
         let text = format!(
-            "this machine follows group {}, where no canary is reporting, so it gets no new updates: start a \
+            "this machine follows group {}, where no canary is reporting, so no new version is verified: start a \
                 machine with canary.publish = true in that group, or correct canary.follow",
             self.group
         );
@@ -507,6 +507,9 @@ mod tests {
     #[test]
     fn canary_silent_verdict_dates_from_the_first_check_without_a_canary() {
         let mut soaking = CanarySoakTracker::new("canary");
+        let silent =
+            CanarySoakTracker::new("canary").record_liveness(false, Timestamp::UNIX_EPOCH).unwrap();
+        assert!(silent.text.contains("so no new version is verified"), "{silent:?}");
         for (secs, alive, since) in
             [(1, false, Some(1)), (2, false, Some(1)), (3, true, None), (4, false, Some(4))]
         {
