@@ -251,7 +251,7 @@ verdict_codes! {
     ChannelProblem = "channel-problem", Warning, "channel problem", not(&[UpToDate]);
     /// The configuration files are not in effect: they have errors, were changed without `systemctl
     /// reload lockkeeperd`, or name another lock while this machine still has a slot of the old
-    /// one.
+    /// one. Or the machine cannot read or store a [shared setting](schedules.md#changing-a-value).
     ConfigurationPending = "configuration-pending", Stuck, "configuration not in effect",
         run("Correct the files if they have errors. To apply them", "systemctl reload lockkeeperd");
     /// A requested reboot, rehearsal, rollback or immediate installation is waiting; the text says
