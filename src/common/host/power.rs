@@ -12,7 +12,7 @@ use lockkeeper_core::health::Evidence;
 pub const POWER_SUPPLY_DIR: &str = "/sys/class/power_supply";
 
 /// Returns *yes* if no external power supply is online and one of the machine's batteries is
-/// discharging. Batteries of peripherals such as mice (`scope` is `UnsupportedDevice`) do not count.
+/// discharging. Batteries of peripherals such as mice (`scope` is `Device`) do not count.
 #[must_use]
 pub fn on_battery_evidence(supplies: &Path) -> Evidence {
     match find_discharging_battery(supplies) {
