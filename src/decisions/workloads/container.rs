@@ -111,10 +111,9 @@ pub struct Container {
 }
 
 impl Container {
-    /// Returns the name by which health reports know the container.
     #[must_use]
     pub fn workload_name(&self) -> String {
-        format!("container {} ({})", self.name, self.engine)
+        self.engine.workload_name(&self.name)
     }
 
     /// Returns whether the container is to keep its image while the rest of its project is updated.
@@ -159,6 +158,14 @@ pub enum ContainerHealth {
     Starting,
     Healthy,
     Unhealthy,
+}
+
+impl ContainerEngine {
+    /// Returns the name by which health reports and events know this engine's container `name`.
+    #[must_use]
+    pub fn workload_name(self, name: &str) -> String {
+        format!("container {name} ({self})")
+    }
 }
 
 impl fmt::Display for ContainerEngine {

@@ -454,7 +454,7 @@ impl RecordedContainer {
 
 impl fmt::Display for RecordedContainer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "container {} ({})", self.name, self.engine)
+        f.write_str(&self.engine.workload_name(&self.name))
     }
 }
 

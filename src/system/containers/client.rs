@@ -323,7 +323,7 @@ fn container_from_response(
         engine,
         id: response.id.unwrap_or_default(),
         restore_policy: restore_policies::restore_policy_from_labels(
-            &format!("container {name} ({engine})"),
+            &engine.workload_name(&name),
             &labels,
         ),
         compose: parse_compose_labels(&labels),

@@ -43,7 +43,7 @@ impl EngineClient {
                 && let Some(name) = found["Name"].as_str()
                 && let Some(Ok(at)) = found["State"]["FinishedAt"].as_str().map(str::parse)
             {
-                let name = format!("container {name} ({})", self.engine());
+                let name = self.engine().workload_name(name);
                 stops.push(WorkloadEvent { name, at, kind: WorkloadEventKind::Stopped });
             }
         }
@@ -91,5 +91,5 @@ fn convert_engine_event(engine: ContainerEngine, event: EventMessage) -> Option<
     let nanos = event.time_nano.map(i128::from);
     let at = nanos.or_else(|| Some(i128::from(event.time?) * 1_000_000_000))?;
     let at = Timestamp::from_nanosecond(at).ok()?;
-    Some(WorkloadEvent { name: format!("container {name} ({engine})"), at, kind })
+    Some(WorkloadEvent { name: engine.workload_name(&name), at, kind })
 }

@@ -46,7 +46,7 @@ pub(crate) async fn check_updated_containers(
     else {
         return Ok(());
     };
-    let label = |name: &str| format!("container {name} ({})", started.engine);
+    let label = |name: &str| started.engine.workload_name(name);
     // `rebootctl accept` adds names to those that were failing already.
     started.containers.retain(|own| {
         !(record.failing.contains(&label(&own.name)) || (has_failed && own.is_one_shot))
@@ -129,7 +129,7 @@ pub(super) async fn describe_failure(client: &EngineClient, failure: &ContainerF
     let ContainerFailure { name, text, .. } = failure;
     let output = client.last_output(name, failure_reason::ERROR_SEARCH_TAIL_LINES).await;
     let error = failure_reason::extract_error_from_output(&output.lines().collect::<Vec<_>>());
-    Reason::from(format!("container {name} ({}) {text}", client.engine())).quoting(&error).into()
+    Reason::from(format!("{} {text}", client.engine().workload_name(name))).quoting(&error).into()
 }
 
 /// Returns the containers that have failed with the images of a `confirmed` update.

@@ -47,8 +47,8 @@ async fn handle_resurrected_on_engine(
 ) -> Result<(), ContainerError> {
     for container in record.resurrected_containers(&client.list_running_containers().await?) {
         let text = format!(
-            "container {} ({}) had been stopped, and its restart policy has started it",
-            container.name, container.engine
+            "{} had been stopped, and its restart policy has started it",
+            container.workload_name()
         );
         match mode {
             ResurrectedPolicy::Report => warn!("{text}"),

@@ -356,7 +356,7 @@ async fn workload_restart_counts(
     let mut now: RestartCounts = context.systemd.auto_restart_counts().await?;
     now.retain(|name, _| !matches_any_glob(&context.ignore, name));
     for ((engine, name), container) in containers {
-        now.insert(format!("container {name} ({engine})"), container.restarts);
+        now.insert(engine.workload_name(&name), container.restarts);
     }
     Ok(now)
 }
