@@ -114,8 +114,10 @@ impl BaselineFact {
     /// Returns whether `is_exempt` accepts this fact's name, or that of the port which it needs.
     #[must_use]
     pub fn is_exempted_by(&self, is_exempt: impl Fn(&str) -> bool) -> bool {
-        is_exempt(&self.name())
-            || matches!(self, Self::Http { site, .. } if is_exempt(&site.port_fact_name()))
+        match self {
+            Self::Http { site, .. } => site.is_exempted_by(is_exempt),
+            _ => is_exempt(&self.name()),
+        }
     }
 
     /// Returns the workload that the fact is about, if any.

@@ -112,10 +112,10 @@ impl Site {
         format!("http {}{}", self.address.port(), name.unwrap_or_default())
     }
 
-    /// Returns the name of the fact for this site's port. A port that may close exempts its sites.
+    /// Returns whether `is_exempt` accepts the name of this site's fact, or that of its port.
     #[must_use]
-    pub fn port_fact_name(&self) -> String {
-        format!("port {}/tcp", self.address.port())
+    pub fn is_exempted_by(&self, is_exempt: impl Fn(&str) -> bool) -> bool {
+        is_exempt(&self.fact_name()) || is_exempt(&format!("port {}/tcp", self.address.port()))
     }
 }
 

@@ -39,8 +39,7 @@ pub(super) async fn find_site_facts(
         owners.extend(sites.into_iter().map(|site| (site, &unit.name)));
     }
     owners.retain(|site, _| {
-        let names = [site.fact_name(), site.port_fact_name()];
-        !names.iter().any(|name| matches_any_glob(ignore, name))
+        !site.is_exempted_by(|name| matches_any_glob(ignore, name))
             && !network.is_remote(site.address.ip())
     });
     let answers = request_sites(context, owners.keys().cloned().collect()).await;
