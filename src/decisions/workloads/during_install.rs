@@ -117,9 +117,7 @@ impl PostInstallSnapshot {
         // Packages do not disable units that they still ship, so a user must have disabled this
         // unit.
         let disabled = recorded.starter == Some(WorkloadStarter::Boot);
-        // systemd takes SIGTERM for a clean end, whoever has sent it.
-        let is_killed =
-            now.was_killed && self.stop_reasons.get(&now.name) != Some(&StopReason::Stopped);
+        let is_killed = was_killed_unasked(now, self.stop_reasons.get(&now.name).copied());
         disabled || !(is_killed || self.may_be_stopped_by_package(now, taken, &mut BTreeSet::new()))
     }
 
@@ -167,8 +165,13 @@ impl StopReason {
     pub fn may_be_caused_by_packages(self, unit: &SystemdUnit) -> bool {
         is_packaged_unit_file(&unit.file)
             || unit.requires.iter().any(|name| name.ends_with(".service"))
-            || (unit.was_killed && self != Self::Stopped)
+            || was_killed_unasked(unit, Some(self))
     }
+}
+
+/// systemd takes SIGTERM for a clean end, whoever has sent it.
+fn was_killed_unasked(unit: &SystemdUnit, reason: Option<StopReason>) -> bool {
+    unit.was_killed && reason != Some(StopReason::Stopped)
 }
 
 /// Returns whether a unit file is in a directory that packages install to. Only the package that
