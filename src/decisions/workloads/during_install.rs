@@ -31,6 +31,8 @@ pub struct PostInstallSnapshot {
     pub queried_engines: BTreeSet<ContainerEngine>,
     /// When the service of each container engine was started. Engines without a service are absent.
     pub engine_start_times: BTreeMap<ContainerEngine, Timestamp>,
+    /// Whether Podman's program was replaced since the record was taken. It has no service to restart.
+    pub is_podman_replaced: bool,
     /// When the package database was last modified, or `None` if that cannot be determined.
     pub last_package_change: Option<Timestamp>,
     /// How workloads have ended, by their names, as far as the journal and the engines say.
@@ -150,8 +152,9 @@ impl PostInstallSnapshot {
         let begun =
             self.engine_start_times.get(&recorded.engine).copied().unwrap_or(taken).max(taken);
         let Some(now) = self.containers.get(&recorded.key()) else {
-            // A running engine removes only `--rm` containers by itself, but a restarted one may have lost any.
-            return !recorded.removes_itself && (is_requested || begun == taken);
+            // An engine removes only `--rm` containers by itself, but a restarted or new one may have lost any.
+            let is_new = recorded.engine == ContainerEngine::Podman && self.is_podman_replaced;
+            return !recorded.removes_itself && (is_requested || (begun == taken && !is_new));
         };
         let ended = now.finished.is_some_and(|at| at > begun);
         // The exit status cannot tell a requested stop from a kill by a script or for lack of memory.
@@ -326,6 +329,34 @@ mod tests {
                 usize::from(!restored && now.is_some()),
                 "{now:?} {engine}"
             );
+        }
+    }
+
+    #[test]
+    fn container_that_a_new_podman_has_lost_stays_in_the_record() {
+        use ContainerEngine::{Docker, Podman};
+        for (engine, is_podman_replaced, is_requested, stays) in [
+            (Podman, true, false, true),
+            (Podman, true, true, false),
+            (Podman, false, false, false),
+            (Docker, true, false, false),
+        ] {
+            let shop = Container { engine, ..running_container("shop") };
+            let seen = PostInstallSnapshot {
+                queried_engines: BTreeSet::from([engine]),
+                is_podman_replaced,
+                stop_reasons: is_requested
+                    .then(|| (shop.workload_name(), StopReason::Removed))
+                    .into_iter()
+                    .collect(),
+                ..PostInstallSnapshot::default()
+            };
+            let updated = record_taken_at(100, &[], &[shop]).without_manually_stopped(
+                &record_taken_at(200, &[], &[]),
+                &seen,
+                &BootDependencyGraph::default(),
+            );
+            assert_eq!(updated.containers.len(), usize::from(stays), "{seen:?}");
         }
     }
 

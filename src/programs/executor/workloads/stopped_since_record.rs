@@ -26,6 +26,8 @@ pub(crate) async fn inspect_stopped_workloads(
     now: &WorkloadRecord,
 ) -> Result<PostInstallSnapshot, WorkloadError> {
     let mut seen = PostInstallSnapshot {
+        is_podman_replaced: fs::metadata(context.layout.path_under_root("usr/bin/podman"))
+            .is_ok_and(|program| program.ctime() >= record.taken.as_second()),
         last_package_change: last_package_change(&context.layout),
         ..PostInstallSnapshot::default()
     };
