@@ -38,11 +38,11 @@ pub fn describe_jobs_delaying_update(
         })
     };
     let unit = |unit: &SystemdUnit| match unit.since {
-        Some(since) if unit.is_running_oneshot() || unit.has_timer() => job(&unit.name, since),
+        Some(since) if unit.is_running_oneshot() || unit.is_timers_job() => job(&unit.name, since),
         _ => Some(unit.describe_state()),
     };
     let is_busy = |unit: &SystemdUnit| {
-        unit.is_still_starting(Some(now)) || (unit.has_timer() && unit.sub == "running")
+        unit.is_still_starting(Some(now)) || (unit.is_timers_job() && unit.sub == "running")
     };
     let units = units.values().filter(|unit| unit.is_workload() && is_busy(unit));
     // One deployment often has two processes: Compose itself and the Docker CLI that launched it.
@@ -61,7 +61,7 @@ pub fn endless_start_verdicts(units: &Units, now: Timestamp) -> impl Iterator<It
             && unit.active == "activating"
             && unit.is_still_starting(Some(now))
             && !unit.is_running_oneshot()
-            && !unit.has_timer()
+            && !unit.is_timers_job()
     };
     units.values().filter(is_endless).map(|SystemdUnit { name, .. }| {
 let text = format!(
@@ -96,6 +96,27 @@ mod tests {
             matches!(&verdicts[..], [only] if only.text.contains("share.service") && only.since.is_none()),
             "{verdicts:?}"
         );
+    }
+
+    #[test]
+    fn a_daemon_that_also_has_a_timer_delays_no_update() {
+        let now = Timestamp::UNIX_EPOCH;
+        for (wanted_by, restart, is_job) in [
+            (&["multi-user.target"][..], "always", false),
+            (&["multi-user.target"], "on-failure", true),
+            (&["multi-user.target"], "no", true),
+            (&[], "always", true),
+        ] {
+            let units = units_by_name(&[SystemdUnit {
+                wanted_by: to_strings(wanted_by),
+                restart: restart.to_owned(),
+                triggered_by: to_strings(&["web.timer"]),
+                since: Some(now),
+                ..running_service("web.service")
+            }]);
+            let delays = describe_jobs_delaying_update(&units, &[], now);
+            assert_eq!(delays.len(), usize::from(is_job), "{units:?}");
+        }
     }
 
     #[test]

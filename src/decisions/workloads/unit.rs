@@ -74,6 +74,8 @@ pub struct SystemdUnit {
     pub has_job: bool,
     /// How often systemd has restarted the unit automatically since it was started.
     pub restarts: u32,
+    /// The `Restart=` of a service, such as `no` or `always`.
+    pub restart: String,
     /// Whether the unit is a `nofail` mount, which the boot does not require.
     pub nofail: bool,
     /// Whether systemd stops the unit once no other unit needs it (`StopWhenUnneeded=`).
@@ -92,11 +94,6 @@ pub struct SystemdUnit {
     pub was_killed: bool,
     /// Whether systemd waits for ever for the service to start.
     pub has_no_start_timeout: bool,
-}
-
-#[must_use]
-pub fn is_timer(unit_name: &str) -> bool {
-    unit_name.rsplit('.').next() == Some("timer")
 }
 
 /// systemd units, keyed by unit name.
@@ -174,9 +171,15 @@ impl SystemdUnit {
             && self.is_required()
     }
 
+    fn has_timer(&self) -> bool {
+        self.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
+    }
+
+    /// Returns whether a timer starts the unit, and it is meant to end. Jobs are often enabled and retried
+    /// too, so only an enabled unit with `Restart=always` counts as a daemon.
     #[must_use]
-    pub fn has_timer(&self) -> bool {
-        self.triggered_by.iter().any(|by| is_timer(by))
+    pub fn is_timers_job(&self) -> bool {
+        self.has_timer() && (self.wanted_by.is_empty() || self.restart != "always")
     }
 
     /// Returns whether the unit does some work and ends: a timer starts it, whatever its `Type=`, or it is a

@@ -18,7 +18,6 @@ use lockkeeper_workloads::{
     boot::{BootDependencyGraph, PODMAN_RESTART_UNIT},
     record::{SystemdUnit, Units},
     restore_policy::RestorePolicy,
-    unit::is_timer,
     workload_state::RestartCounts,
 };
 use zbus::{OwnedObjectPath, OwnedVariant, proxy::CacheProperties};
@@ -327,14 +326,14 @@ impl Systemd {
         // Skip the other service properties, for which systemd would read a dozen kernel files.
         let unit = proxy.get_all(UNIT_DBUS_INTERFACE).await;
         let mut all = unit.map_err(wrap_dbus_call_error(format!("GetAll of {name}")))?;
-        for property in ["Type", "StandardInput"] {
+        for property in ["Type", "StandardInput", "Restart"] {
             let value = proxy.get("org.freedesktop.systemd1.Service", property).await;
             all.insert(
                 property.to_owned(),
                 value.map_err(wrap_dbus_call_error(format!("{property} of {name}")))?,
             );
         }
-        Ok((name.to_owned(), parse_restart_facts(&DbusPropertyMap(all))))
+        Ok((name.to_owned(), parse_restart_facts(name, &DbusPropertyMap(all))))
     }
 
     /// Returns how often systemd has automatically restarted each service. Omits services that were
@@ -351,7 +350,7 @@ impl Systemd {
         let mut units = self.read_units(&names).await?;
         units.retain(|_, unit| {
             unit.is_workload()
-                && !unit.has_timer()
+                && !unit.is_timers_job()
                 && (unit.service_type != "oneshot" || unit.active == "active")
                 && restore_policies::restore_policy_from_unit_files(unit).is_required()
         });
@@ -483,21 +482,21 @@ fn timestamp_from_micros(micros: u64) -> Option<Timestamp> {
     Timestamp::from_microsecond(micros).ok()
 }
 
-fn parse_restart_facts(properties: &DbusPropertyMap) -> ServiceRestartFacts {
+fn parse_restart_facts(name: &str, properties: &DbusPropertyMap) -> ServiceRestartFacts {
     let refuses = properties.get_or_default("RefuseManualStop")
         || properties.get_or_default("RefuseManualStart");
     let connection = properties.get_or_default::<String>("StandardInput") == "socket";
-    let triggers: Vec<String> = properties.get_or_default("TriggeredBy");
-    let obstacle = match (properties.get_or_default("Transient"), connection, refuses) {
-        _ if triggers.iter().any(|by| is_timer(by)) => Some(ServiceRestartObstacle::TimerJob),
+    let unit = unit_from_dbus_properties(name, properties);
+    let obstacle = match (unit.transient, connection, refuses) {
+        _ if unit.is_timers_job() => Some(ServiceRestartObstacle::TimerJob),
         (true, ..) => Some(ServiceRestartObstacle::Transient),
         (_, true, _) => Some(ServiceRestartObstacle::PerConnection),
         (_, _, true) => Some(ServiceRestartObstacle::RefusesManualRestart),
         _ => None,
     };
     ServiceRestartFacts {
-        load_state: properties.get_or_default("LoadState"),
-        service_type: properties.get_or_default("Type"),
+        load_state: unit.load,
+        service_type: unit.service_type,
         obstacle,
         outdated: properties.get_or_default("NeedDaemonReload"),
     }
@@ -537,6 +536,7 @@ pub(super) fn unit_from_dbus_properties(name: &str, properties: &DbusPropertyMap
             .to_owned(),
         has_job: properties.has_pending_unit_job(),
         restarts: properties.get_or_default("NRestarts"),
+        restart: properties.get_or_default("Restart"),
         nofail: properties.is_nofail_mount(name, &fragment),
         stop_when_unneeded: properties.get_or_default("StopWhenUnneeded"),
         since: properties.unit_state_entered_at(),
