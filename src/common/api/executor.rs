@@ -313,7 +313,8 @@ interface! {
     fn check_for_updates as "Check"(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<UpdateCheckReport>;
     /// Like `Check`, but the update has only the packages named in `only`, and skips soak times.
     fn check_for_named_updates as "CheckNamed"(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>, only: Vec<&str>) -> Json<UpdateCheckReport>;
-    /// Returns who waits for a cycle, and the commands over SSH that are younger than `limit_secs`.
+    /// Returns who waits for a cycle, the commands over SSH that are younger than `limit_secs`, and
+    /// the jobs that a reboot waits for.
     fn find_callers as "Callers"(limit_secs: u64) -> Json<Callers>;
     /// Returns the executor's stored state about channel releases, and what else decides the node's release.
     fn channel_release_state as "Releases"() -> Json<ChannelNode>;

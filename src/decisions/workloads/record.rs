@@ -17,7 +17,7 @@ use super::{
     owner::WorkloadStarter,
     restart_loop::is_in_restart_loop,
     restore_policy::RestoreMode,
-    unit::RESTART_LOOP_WINDOW,
+    unit::{MAX_WAIT_FOR_JOB, RESTART_LOOP_WINDOW},
 };
 pub use super::{
     container::{Container, ContainerEngine, ContainerHealth, RestartPolicy},
@@ -41,7 +41,7 @@ pub struct WorkloadRecord {
     pub units: Vec<RecordedUnit>,
     /// Units that were already failing, and therefore do not count against the update.
     pub failing: Vec<String>,
-    /// The `oneshot` services that were still running.
+    /// The `oneshot` services that were still running, and the timers' jobs that had outlasted the wait for them.
     #[serde(default)]
     pub jobs: Vec<String>,
     /// The containers that were running, in the order in which they had been started.
@@ -202,6 +202,8 @@ impl WorkloadRecord {
             running.iter().map(|c| (owner(c), c.restore_policy.effective_mode())),
         );
         let is_looping = |u: &SystemdUnit| is_in_restart_loop(u.restarts, u.since, taken);
+        let is_overdue = |since| taken.duration_since(since) >= MAX_WAIT_FOR_JOB;
+        let is_endless = |u: &SystemdUnit| u.is_timers_job() && u.since.is_some_and(is_overdue);
         // A looping service is recorded only if it happens to be running at this moment.
         let failing = units
             .values()
@@ -219,7 +221,7 @@ impl WorkloadRecord {
             failing,
             jobs: units
                 .values()
-                .filter(|u| u.is_running_oneshot())
+                .filter(|u| u.is_running_oneshot() || is_endless(u))
                 .map(|u| u.name.clone())
                 .collect(),
             checks: Vec::new(),

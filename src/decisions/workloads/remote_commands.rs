@@ -34,6 +34,9 @@ pub struct Callers {
     pub waiting_units: BTreeSet<String>,
     /// A sentence for each command over SSH that an update waits for.
     pub remote_commands: Vec<String>,
+    /// A sentence for each timer's job that the reboot of the running cycle waits for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<String>,
 }
 
 impl Process {
@@ -103,7 +106,8 @@ pub fn find_callers(processes: &[Process], limit: Duration, now: Timestamp) -> C
     if waiting_units.contains(CLOUD_INIT_PROCESS) {
         waiting_units.extend(CLOUD_INIT_STAGES.map(str::to_owned));
     }
-    Callers { waiting_units, remote_commands: commands.filter_map(describe).collect() }
+    let remote_commands = commands.filter_map(describe).collect();
+    Callers { waiting_units, remote_commands, jobs: Vec::new() }
 }
 
 #[cfg(test)]

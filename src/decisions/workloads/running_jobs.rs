@@ -2,17 +2,16 @@
 //! temporarily. If a reboot interrupted the job, the service would stay down, because the workload
 //! record would not list it as running.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     text,
 };
 
-use super::unit::{SystemdUnit, Units};
-
-/// How long after its start a job or a Compose command is waited for. The limit exists
-/// because some never finish.
-const MAX_WAIT_FOR_JOB: SignedDuration = SignedDuration::from_hours(2);
+use super::{
+    record::WorkloadRecord,
+    unit::{MAX_WAIT_FOR_JOB, SystemdUnit, Units},
+};
 
 /// A running Compose command that is changing containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +52,21 @@ pub fn describe_jobs_delaying_update(
     units.filter_map(unit).chain(compose).collect()
 }
 
+/// Returns a message for each timer's job that the reboot of the cycle with `record` should wait for. The
+/// limit also applies to all of them together, and a job that has failed and is being retried does not count.
+#[must_use]
+pub fn describe_jobs_delaying_reboot(
+    mut units: Units,
+    record: &WorkloadRecord,
+    now: Timestamp,
+) -> Vec<String> {
+    let may_wait = now.duration_since(record.taken) < MAX_WAIT_FOR_JOB;
+    units.retain(|name, unit| {
+        may_wait && unit.sub == "running" && unit.restarts == 0 && !record.jobs.contains(name)
+    });
+    describe_jobs_delaying_update(&units, &[], now)
+}
+
 /// Returns a verdict for each service that keeps every update waiting, and that no timeout will end.
 pub fn endless_start_verdicts(units: &Units, now: Timestamp) -> impl Iterator<Item = Verdict> {
     let is_endless = move |unit: &&SystemdUnit| {
@@ -76,7 +90,10 @@ Verdict::new(VerdictCode::UpdateWaits, text)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{running_service, to_strings, unit_in_state, units_by_name};
+    use crate::testing::{
+        record_taken_at, running_service, timestamp_at_second, to_strings, unit_in_state,
+        units_by_name,
+    };
 
     #[test]
     fn only_a_service_that_no_limit_ends_is_reported_at_once() {
@@ -116,6 +133,28 @@ mod tests {
             }]);
             let delays = describe_jobs_delaying_update(&units, &[], now);
             assert_eq!(delays.len(), usize::from(is_job), "{units:?}");
+        }
+    }
+
+    #[test]
+    fn a_reboot_waits_for_a_timers_job_within_limits() {
+        let job = |since| SystemdUnit {
+            triggered_by: to_strings(&["backup.timer"]),
+            since: timestamp_at_second(since),
+            ..running_service("backup.service")
+        };
+        // The record is taken at second 10,000.
+        for (case, before, unit, now, waits) in [
+            ("began during the installation", None, job(10_050), 10_100, true),
+            ("began during the drain", Some(job(9990)), job(9990), 10_100, true),
+            ("never ends, and was restarted", Some(job(0)), job(10_050), 10_100, false),
+            ("is retried", None, SystemdUnit { restarts: 1, ..job(10_050) }, 10_100, false),
+            ("follows other jobs", None, job(17_000), 17_200, false),
+        ] {
+            let record = record_taken_at(10_000, before.as_slice(), &[]);
+            let now = timestamp_at_second(now).unwrap();
+            let delays = describe_jobs_delaying_reboot(units_by_name(&[unit]), &record, now);
+            assert_eq!(delays.len(), usize::from(waits), "{case}");
         }
     }
 

@@ -11,6 +11,10 @@ use super::restore_policy::RestorePolicy;
 /// a restart loop.
 pub const RESTART_LOOP_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
+/// How long after its start a job or a Compose command is waited for. The limit exists
+/// because some never finish.
+pub(crate) const MAX_WAIT_FOR_JOB: SignedDuration = SignedDuration::from_hours(2);
+
 /// The load states of a unit whose files have an error.
 pub const LOAD_ERRORS: [&str; 2] = ["bad-setting", "error"];
 

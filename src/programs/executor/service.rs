@@ -461,7 +461,8 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     async fn find_callers(&self, limit_secs: u64) -> Result<Json<Callers>, Error> {
-        json_reply(&verify::find_callers(Duration::from_secs(limit_secs))?)
+        let limit = Duration::from_secs(limit_secs);
+        json_reply(&verify::find_callers_and_jobs(&self.context, limit).await?)
     }
 
     async fn running_jobs(&self) -> Result<Json<Vec<String>>, Error> {

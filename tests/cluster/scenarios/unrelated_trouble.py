@@ -72,6 +72,7 @@ def scenario(lab: Lab) -> None:
         backup_is_not_restarted,
         debconf_is_locked,
         service_fails_with_both_versions,
+        backup_delays_the_reboot,
     ]
     for case in cases:
         case(server, server.node)
@@ -132,3 +133,14 @@ def service_fails_with_both_versions(server: Server, node: Node) -> None:
     server.is_unhindered()
     server.has_said("out-of-service")
     node.script("rm /var/outage; systemctl restart shop")
+
+
+def backup_delays_the_reboot(server: Server, node: Node) -> None:
+    """It begins during the installation."""
+    boot = node.boot_id
+    server.offer("systemctl restart backup.timer; sleep 2; touch /run/reboot-required")
+    server.has_said("backup.service has been running since")
+    assert (node.phase(), node.boot_id) == ("rebooting", boot), node.explain()
+    node.script("touch /run/lab-done")
+    until("it has rebooted", lambda: node.boot_id not in (boot, None), 60)
+    server.is_updated()

@@ -1,8 +1,11 @@
-//! Waits for commands that run over SSH, and keeps a cycle from waiting for those who wait for it.
+//! Waits for commands that run over SSH and for timers' jobs, and keeps a cycle from waiting for those who wait for it.
 
 use std::time::Duration;
 
-use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_core::cycle::{
+    config_test::ConfigTestScope,
+    verdict::{Verdict, VerdictCode},
+};
 use lockkeeper_workloads::remote_commands::Callers;
 use tokio::time::{Instant, sleep};
 
@@ -22,21 +25,26 @@ impl EffectContext {
         Ok(none_if_unknown_method(quick_query(call).await)?.unwrap_or_default())
     }
 
-    /// Waits until no command runs over SSH, but not for longer than one command may take.
-    /// Returns whether there were any, and they have ended.
-    pub(super) async fn wait_for_remote_commands(&self) -> bool {
-        let (mut has_waited, mut shown) = (false, Vec::new());
+    /// Waits until no command runs over SSH, but not for longer than one command may take, and for the
+    /// timers' jobs, whose limit the executor applies. Returns whether there were any, and they have ended.
+    pub(super) async fn wait_for_commands_and_jobs(&self) -> bool {
+        let (mut has_waited, mut had_jobs, mut shown) = (false, false, Vec::new());
+        // A rollback or a repair must not wait for a job, which may hang because of the failure.
+        let waits_for_jobs = self.config_test_scope == ConfigTestScope::Reboot;
         let deadline = Instant::now() + self.settings.blockers.ssh_commands;
         loop {
-            let found = self.find_callers().await.ok().filter(|_| Instant::now() < deadline);
-            let commands = found.unwrap_or_default().remote_commands;
+            let found = self.find_callers().await.unwrap_or_default();
+            let mut commands = if waits_for_jobs { found.jobs } else { Vec::new() };
+            had_jobs |= !commands.is_empty();
+            let is_in_time = Instant::now() < deadline;
+            commands.extend(found.remote_commands.into_iter().filter(|_| is_in_time));
             if commands != shown {
                 let note = commands.first().map(|text| Verdict::new(VerdictCode::AtWork, text));
                 let _ = self.inputs.send(DriverInput::EffectNote(note));
                 shown = commands;
             }
             if shown.is_empty() {
-                return has_waited && Instant::now() < deadline;
+                return had_jobs || (has_waited && is_in_time);
             }
             has_waited = true;
             sleep(POLL_INTERVAL).await;

@@ -422,7 +422,7 @@ pub(super) async fn run_hooks_and_reboot(
     {
         return Ok(EffectOutcome::RebootRefused(why.into()));
     }
-    if cause != RebootCause::FailedKernel && context.wait_for_remote_commands().await {
+    if cause != RebootCause::FailedKernel && context.wait_for_commands_and_jobs().await {
         // The state machine checks the window again, and repeats this effect.
         return Ok(EffectOutcome::StillStarting(Vec::new()));
     }

@@ -361,8 +361,22 @@ async fn workload_restart_counts(
     Ok(now)
 }
 
+/// Like [`find_callers`], with the jobs that a reboot waits for. Jobs that cannot be read delay nothing.
+pub async fn find_callers_and_jobs(
+    context: &ExecutorContext,
+    limit: Duration,
+) -> Result<Callers, WorkloadError> {
+    let callers = find_callers(limit)?;
+    let Ok(Some(record)) = record_file::load_workload_record(context) else { return Ok(callers) };
+    let mut units = context.systemd.units_started_by_timers().await.unwrap_or_default();
+    let waiting = &callers.waiting_units;
+    units.retain(|name, _| !matches_any_glob(&context.ignore, name) && !waiting.contains(name));
+    let jobs = running_jobs::describe_jobs_delaying_reboot(units, &record, clock::wall_clock_now());
+    Ok(Callers { jobs, ..callers })
+}
+
 /// Finds who waits for a cycle, and the commands over SSH that are younger than `limit`.
-pub fn find_callers(limit: Duration) -> Result<Callers, WorkloadError> {
+fn find_callers(limit: Duration) -> Result<Callers, WorkloadError> {
     let all = processes::list_processes().map_err(WorkloadError::Processes)?;
     Ok(remote_commands::find_callers(&all, limit, clock::wall_clock_now()))
 }
