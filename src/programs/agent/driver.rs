@@ -354,13 +354,9 @@ impl Agent {
                 Event::LateFailure(report.late_failure.map(Box::new))
             }),
         )?;
-        if let Some(open) = self
-            .state
-            .late_failure
-            .as_ref()
-            .filter(|open| !open.was_quarantined && !open.failure.is_edited)
-        {
-            let (entry, since) = (open.failure.entry.clone(), Some(open.failure.since));
+        let Some(open) = &self.state.late_failure else { return Ok(()) };
+        for entry in open.entries_to_quarantine() {
+            let (entry, since) = (entry.clone(), Some(open.failure.since));
             review::quarantine_in_background(entry, since, &self.snapshots.borrow(), &self.sender);
         }
         Ok(())

@@ -17,11 +17,15 @@ use support::builders::{NOON, idle_state, now, plan, policy, staged_state, wall}
 use super::rollback::{complete_effect, explanation_text, handle_event, noon, probed};
 
 fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
+    Event::LateFailure(Some(Box::new(late_failure(suspect, may_roll_back))))
+}
+
+fn late_failure(suspect: &str, may_roll_back: bool) -> LateFailure {
     let versions = [NamedVersion::new(suspect, "0.9")];
-    let entry =
-        QuarantineEntry::new(versions, Some(&plan(2)), ("", "web.service has failed"), wall(NOON));
+    let reason = format!("{suspect}.service has failed");
+    let entry = QuarantineEntry::new(versions, Some(&plan(2)), ("", reason), wall(NOON));
     let entry = QuarantineEntry { plan: Some(plan(2).id), ..entry };
-    Event::LateFailure(Some(Box::new(LateFailure {
+    LateFailure {
         entry,
         since: wall(NOON),
         may_roll_back,
@@ -29,7 +33,8 @@ fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
         services: ["web.service".to_owned()].into(),
         change: None,
         converts: None,
-    })))
+        others: Vec::new(),
+    }
 }
 
 /// Returns the state in which the slot has just been granted.
@@ -79,6 +84,32 @@ fn any_other_failure_waits_for_a_person() {
             explanation_text(&state)
                 .contains("failed-later: since the last update, web.service has failed")
         );
+    }
+}
+
+#[test]
+fn the_failures_of_other_changes_are_named_and_quarantined_once() {
+    let edited = LateFailure { is_edited: true, ..late_failure("mail", false) };
+    let others = vec![late_failure("cache", false), edited];
+    let all = LateFailure { others, ..late_failure("web", false) };
+    let found = || Event::LateFailure(Some(Box::new(all.clone())));
+    let due = |state: &State| -> Vec<QuarantineEntry> {
+        state.late_failure.as_ref().unwrap().entries_to_quarantine().cloned().collect()
+    };
+    let mut state = handle_event(&idle_state(noon()), found()).state;
+    assert!(explanation_text(&state).contains("also, cache.service has failed"));
+    let entries = due(&state);
+    let names: Vec<String> = entries.iter().map(QuarantineEntry::summary).collect();
+    assert_eq!(names, ["web 0.9", "cache 0.9"]);
+    // They are stored and lifted, and then the first service is repaired.
+    for event in [
+        Event::QuarantineRead(Quarantine { entries, ..Quarantine::default() }),
+        Event::QuarantineRead(Quarantine::default()),
+        found(),
+        failure_of("cache", false),
+    ] {
+        state = handle_event(&state, event).state;
+        assert!(due(&state).is_empty(), "{:?}", state.late_failure);
     }
 }
 

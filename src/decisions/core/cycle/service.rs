@@ -54,21 +54,36 @@ pub struct LateFailure {
     /// Says which data the change has converted, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub converts: Option<String>,
+    /// The failures of other changes. They are reported and quarantined, but only one change is rolled back at a time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<LateFailure>,
 }
 
 /// A late failure that lasts, and what the agent has done about it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OpenLateFailure {
     pub failure: LateFailure,
-    /// The fleet's quarantine has had its versions, so a lift stands.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub was_quarantined: bool,
+    /// The ids of the entries whose versions the fleet's quarantine has had, so that a lift stands.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub quarantined: BTreeSet<String>,
     /// The rollback is requested only once, so that it can be cancelled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_rollback_requested: bool,
 }
 
+impl OpenLateFailure {
+    /// Returns the entries that have yet to be added to the fleet's quarantine.
+    pub fn entries_to_quarantine(&self) -> impl Iterator<Item = &QuarantineEntry> {
+        let blamed = self.failure.with_others().filter(|own| !own.is_edited);
+        blamed.map(|own| &own.entry).filter(move |entry| !self.quarantined.contains(&entry.id))
+    }
+}
+
 impl LateFailure {
+    pub(crate) fn with_others(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
+    }
+
     fn name(&self) -> &str {
         self.change.as_ref().map_or(SYSTEM, |change| &change.name)
     }
@@ -100,6 +115,8 @@ Some(change) => format!("`rebootctl rollback {}` returns to the previous version
 None => "other packages wait until it runs again; `rebootctl rollback` returns to the previous versions".to_owned(),
 };
         let text = self.entry.reason.after("since the last update, ").and(format!("; {next}"));
+        let text =
+            self.others.iter().fold(text, |all, own| all.and("; also, ").and(&own.entry.reason));
         Verdict::new(VerdictCode::FailedLater, text).with_start_time(self.since)
     }
 }

@@ -53,7 +53,7 @@ pub(crate) fn expect_failed_services(context: &ExecutorContext) -> Result<(), Wo
     })
 }
 
-/// Adds to `report` the change whose workloads fail now, and notes those in `memory`. Of several, that is
+/// Adds to `report` the changes whose workloads fail now, and notes those of the first in `memory`. That is
 /// one which can be rolled back at once, or else the packages, whose rollback the next update would discard.
 pub(super) async fn report_late_failure(
     context: &ExecutorContext,
@@ -110,13 +110,14 @@ pub(super) async fn report_late_failure(
         found.extend(charge(context, confirmed, failures).await?);
     }
 
-    let first = found
-        .into_iter()
-        .min_by_key(|(failure, _)| (!failure.may_roll_back, failure.change.is_some()));
-    let (failure, names) = first.unzip();
+    found.sort_by_key(|(failure, _)| (!failure.may_roll_back, failure.change.is_some()));
+    let mut found = found.into_iter();
+    let (failure, names) = found.next().unzip();
     let since = memory.note_late_failures(names.into_iter().flatten().collect(), now);
-    report.late_failure =
-        failure.zip(since).map(|(failure, since)| LateFailure { since, ..failure });
+    report.late_failure = failure.zip(since).map(|(failure, since)| {
+        let others = found.map(|(other, _)| LateFailure { since, ..other }).collect();
+        LateFailure { since, others, ..failure }
+    });
     Ok(())
 }
 
@@ -214,6 +215,7 @@ async fn charge(
         },
         change: change.kind.is_contained().then(|| Box::new(change.clone())),
         converts: change.converts.clone(),
+        others: Vec::new(),
     };
     Ok(Some((failure, names)))
 }

@@ -18,16 +18,12 @@ use crate::{
 impl StateMachine<'_> {
     pub(super) fn note_late_failure(&mut self, found: Option<LateFailure>) {
         let known = self.state.late_failure.take();
-        self.state.late_failure = found.map(|failure| {
-            let failure = self.signed(failure);
-            match known.filter(|known| known.failure.entry.id == failure.entry.id) {
-                Some(known) => OpenLateFailure { failure, ..known },
-                None => OpenLateFailure {
-                    failure,
-                    was_quarantined: false,
-                    was_rollback_requested: false,
-                },
-            }
+        self.state.late_failure = found.map(|failure| OpenLateFailure {
+            was_rollback_requested: known.as_ref().is_some_and(|known| {
+                known.was_rollback_requested && known.failure.entry.id == failure.entry.id
+            }),
+            quarantined: known.map(|known| known.quarantined).unwrap_or_default(),
+            failure: self.signed(failure),
         });
     }
 
@@ -42,7 +38,11 @@ impl StateMachine<'_> {
     pub(super) fn review_late_failure(&mut self) {
         let state = &mut self.state;
         if let Some(open) = &mut state.late_failure {
-            open.was_quarantined |= state.quarantine.fleet.contains(&open.failure.entry);
+            let entries = open.failure.with_others().map(|own| &own.entry);
+            let had = entries.filter(|entry| {
+                open.quarantined.contains(&entry.id) || state.quarantine.fleet.contains(entry)
+            });
+            open.quarantined = had.map(|entry| entry.id.clone()).collect();
         }
         if state.phase.job_holding_slot().is_some() {
             return;
