@@ -71,6 +71,21 @@ pub struct LoadedConfig {
 pub struct ConfigSources(Vec<(String, String)>);
 
 impl ConfigSources {
+    /// Reads the files of the machine at `root` without parsing them. Returns `None` if one is unreadable.
+    #[must_use]
+    pub fn read(root: &Path) -> Option<Self> {
+        let mut errors = Vec::new();
+        let layers = layers::read_config_layers(root, &mut errors);
+        errors.is_empty().then(|| Self::from_layers(&layers))
+    }
+
+    fn from_layers(layers: &[ConfigFileLayer]) -> Self {
+        let source = |layer: &ConfigFileLayer| {
+            (layer.path.to_string_lossy().into_owned(), layer.text.clone())
+        };
+        Self(layers.iter().map(source).collect())
+    }
+
     /// Evaluates the saved file contents again, using the current time zone of the machine at
     /// `root`, and the current settings of its fleet. Does not read any configuration file.
     pub fn parse_and_validate(&self, root: &Path) -> Result<LoadedConfig, ConfigErrors> {
@@ -142,9 +157,7 @@ fn merge_and_validate_layers(
         shared::add_shared_settings(root, (layers, zones), &mut settings, &mut keys);
     }
     let files = files.into_iter().map(Path::to_owned).collect();
-    let source =
-        |layer: &ConfigFileLayer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
-    let sources = ConfigSources(layers.iter().map(source).collect());
+    let sources = ConfigSources::from_layers(layers);
     Ok(LoadedConfig { settings, keys, files, overridden, sources })
 }
 

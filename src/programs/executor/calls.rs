@@ -3,7 +3,7 @@
 use std::{fmt::Display, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration};
 
 use lockkeeper_api::error::Error;
-use lockkeeper_config as config;
+use lockkeeper_config::{ConfigSources, settings::Settings};
 use tokio::{sync::watch, time::timeout};
 use tracing::{debug, warn};
 use zbus::{Connection, fdo, message::Header, proxy::CacheProperties};
@@ -72,8 +72,9 @@ impl CallCounter {
 /// That is so if `[workloads]` or `[services]` under `root` has changed (an unreadable configuration does not
 /// count), or if somebody has deleted the private /tmp by emptying the host's.
 pub(super) async fn wait_until_outdated(calls: &CallCounter, root: &Path) -> &'static str {
-    let read = || {
-        let settings = config::load_config(root).ok()?.settings;
+    let mut parsed = None;
+    let mut read = || {
+        let settings = parse_if_changed(root, &mut parsed)?;
         Some((settings.workloads, settings.services))
     };
     let initial = read();
@@ -88,6 +89,12 @@ pub(super) async fn wait_until_outdated(calls: &CallCounter, root: &Path) -> &'s
     }
 }
 
+/// Returns the settings under `root`, unless they are invalid or their files are those last `parsed`.
+fn parse_if_changed(root: &Path, parsed: &mut Option<ConfigSources>) -> Option<Settings> {
+    let sources = ConfigSources::read(root).filter(|now| parsed.as_ref() != Some(now))?;
+    Some(parsed.insert(sources).parse_and_validate(root).ok()?.settings)
+}
+
 impl Drop for ActiveCallGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| *count -= 1);
@@ -99,6 +106,13 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn unchanged_files_are_parsed_only_once() {
+        let (root, mut parsed) = (tempfile::tempdir().unwrap(), None);
+        assert!(parse_if_changed(root.path(), &mut parsed).is_some());
+        assert!(parse_if_changed(root.path(), &mut parsed).is_none());
+    }
 
     #[tokio::test]
     async fn config_change_is_detected_only_when_idle_and_valid() {
