@@ -17,6 +17,9 @@ pub enum LockStoreError {
         /// Describes the problem and how to fix it.
         message: String,
     },
+    /// The store works, but refuses the request: the client lacks the right, or the change is invalid.
+    #[error("{message}")]
+    Denied { message: String },
     /// The semaphore's rules forbid the request.
     #[error(transparent)]
     Refused(#[from] SemaphoreRefusal),
@@ -24,7 +27,7 @@ pub enum LockStoreError {
 
 impl From<QuarantineRefusal> for LockStoreError {
     fn from(why: QuarantineRefusal) -> Self {
-        Self::Unusable { message: why.to_string() }
+        Self::Denied { message: why.to_string() }
     }
 }
 

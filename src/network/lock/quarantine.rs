@@ -30,7 +30,7 @@ impl SlotStore {
     /// Applies `change`, and returns the result like [`Self::read_quarantine`]. Safe to retry.
     ///
     /// # Errors
-    /// `Unusable` if the change is invalid, or the quarantine is full.
+    /// `Denied` if the change is invalid, or the quarantine is full.
     pub async fn change_quarantine(
         &self,
         change: &QuarantineChange,

@@ -44,7 +44,7 @@ impl SlotStore {
             (Self::FleetLock(store), _) => store.shared_settings(change).await,
             (_, None) => Ok(self.read_value().await?.0),
             (_, Some(change)) => {
-                let full = |why| LockStoreError::Unusable { message: format!("{why}") };
+                let full = |why| LockStoreError::Denied { message: format!("{why}") };
                 let apply = |all: &mut SharedSettings| {
                     let change = with_kept_entries(change, all, false, clock::wall_clock_now());
                     all.apply(&change).map_err(full)

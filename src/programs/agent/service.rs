@@ -550,7 +550,7 @@ fn to_json_reply<T: serde::Serialize>(document: &T) -> fdo::Result<Json<T>> {
 /// `IOError`, so that `rebootctl` can exit with different codes.
 fn lock_store_error_to_dbus(error: LockStoreError) -> fdo::Error {
     match error {
-        LockStoreError::Refused(_) => error_to_dbus(error),
+        LockStoreError::Refused(_) | LockStoreError::Denied { .. } => error_to_dbus(error),
         LockStoreError::Unreachable { .. } | LockStoreError::Unusable { .. } => {
             fdo::Error::IOError(format_error_chain(&error))
         }

@@ -161,7 +161,9 @@ impl HubResponse {
             LockStoreError::Unreachable { .. } => {
                 (StatusCode::SERVICE_UNAVAILABLE, "store_unreachable")
             }
-            LockStoreError::Unusable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "store_unusable"),
+            LockStoreError::Unusable { .. } | LockStoreError::Denied { .. } => {
+                (StatusCode::SERVICE_UNAVAILABLE, "store_unusable")
+            }
         };
         Self::error_with_status(status, kind, error.to_string())
     }

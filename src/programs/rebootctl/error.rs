@@ -107,7 +107,7 @@ impl From<ConfigErrors> for CliError {
 impl From<LockStoreError> for CliError {
     fn from(error: LockStoreError) -> Self {
         match error {
-            LockStoreError::Refused(_) => {
+            LockStoreError::Refused(_) | LockStoreError::Denied { .. } => {
                 Self::Failed(sanitize_to_one_line(&format_error_chain(&error)))
             }
             LockStoreError::Unreachable { .. } | LockStoreError::Unusable { .. } => {

@@ -53,7 +53,8 @@ def only_root_administers(admin: Node, other: Node, hub: Node) -> None:
     assert admin.enter("stat", "-c", "%a %U", "/etc/lockkeeper/hub-admin-token").stdout == "600 root\n"
     assert "only an administrator" in hubs.as_group_member(admin, "set-max", "1000")
     admin.rebootctl("halt", "--reason", "not today")
-    assert "only an administrator" in other.rebootctl("resume", check=False).stderr
+    refused = other.rebootctl("resume", check=False)
+    assert refused.returncode == 1 and "only an administrator" in refused.stderr, refused
     admin.rebootctl("resume")
     assert {entry["by"] for entry in json.loads(other.rebootctl("history", "--json").stdout)} == {"alice (on web-1)"}
     assert "refused a request" in hub.journal("-u", "lockkeeper-hub.service")

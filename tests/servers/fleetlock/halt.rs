@@ -136,7 +136,7 @@ async fn a_client_may_unlock_hub_slots_but_not_change_max() {
     assert!(view_group(&agent).await.slots.holders.is_empty());
     let error =
         agent.apply_semaphore_change("g", &change(SemaphoreAdminOp::SetMax(9))).await.unwrap_err();
-    assert!(matches!(error, LockStoreError::Unusable { .. }), "{error}");
+    assert!(matches!(error, LockStoreError::Denied { .. }), "{error}");
     let request_body = serde_json::json!({
         "client_params": { "id": "a", "group": "g" },
         "change": change(SemaphoreAdminOp::SetMax(9)),

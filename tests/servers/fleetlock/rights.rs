@@ -257,9 +257,11 @@ async fn a_strict_hub_decides_who_has_done_something() {
     };
     assert_eq!(authors(view), ["an admin named alice", "an admin on web-1"]);
     let resume = change(SemaphoreAdminOp::Resume);
-    assert!(
-        other.apply_semaphore_change("g", &resume).await.unwrap_err().to_string().contains("403")
-    );
+    let refused = other.apply_semaphore_change("g", &resume).await.unwrap_err();
+    assert!(refused.to_string().contains("403"), "{refused}");
+    assert!(matches!(refused, LockStoreError::Denied { .. }), "{refused}");
+    let refused = other.forget_machine("own").await.unwrap_err();
+    assert!(matches!(refused, LockStoreError::Denied { .. }), "{refused}");
     assert_eq!(
         authors(own.apply_semaphore_change("g", &resume).await.unwrap()),
         ["an admin named alice"]

@@ -176,7 +176,8 @@ pub async fn operations_that_fleetlock_lacks_return_errors(bench: Bench) {
     assert!(unusable(both).contains("several groups at once"));
     assert!(client.release_slots(&groups, "a", "nonce-a", Duration::ZERO).await.is_err());
     let lock = LockClient::new(client.clone());
-    unusable(lock.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap_err());
+    let refused = lock.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap_err();
+    assert!(matches!(refused, LockStoreError::Denied { .. }), "{refused:?}");
     // The hub extends FleetLock with halt, resume and group queries.
     for (change, halts) in [(super::bench::halt(), true), (SemaphoreAdminOp::Resume, false)] {
         lock.apply_admin_op(&change).await.unwrap();

@@ -29,7 +29,7 @@ pub async fn concurrent_entries_are_all_kept_up_to_the_limit(bench: Bench) {
     writers.join_all().await;
     let store = bench.store().store;
     let refused = store.change_quarantine(&add("one-more")).await.unwrap_err();
-    assert!(matches!(refused, LockStoreError::Unusable { .. }), "{refused}");
+    assert!(matches!(refused, LockStoreError::Denied { .. }), "{refused}");
     assert!(refused.to_string().contains("the quarantine is full"), "{refused}");
     assert_eq!(store.read_quarantine().await.unwrap().unwrap().entries.len(), 50);
 

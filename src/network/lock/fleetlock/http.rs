@@ -29,6 +29,9 @@ use crate::{error::LockStoreError, stored::FencingToken};
 
 /// Text from the server is truncated to this length in messages.
 const MAX_SERVER_TEXT_LEN: usize = 300;
+/// The error kinds with which lockkeeper-hub refuses a request of a client that it has admitted.
+const DENIED_ERROR_KINDS: [&str; 4] =
+    [ERROR_KIND_NO_RIGHT, "beyond_limit", "quarantine_refused", "setting_refused"];
 
 /// The two operations of the FleetLock protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,15 +184,14 @@ impl FleetLockClient {
         {
             return refusal.into();
         }
-        let is_older_hub = problem.kind == "invalid_body"
-            || (problem.kind == ERROR_KIND_NO_RIGHT && problem.view.is_none());
-        let cause = if is_older_hub {
-            "the hub is too old for this change, and nothing was changed: upgrade the hub"
-                .to_owned()
-        } else {
-            format!("{} {}", status.as_u16(), format_problem(&problem))
-        };
-        self.unusable_error(&cause)
+        if problem.kind == "invalid_body"
+            || (problem.kind == ERROR_KIND_NO_RIGHT && problem.view.is_none())
+        {
+            let why =
+                "the hub is too old for this change, and nothing was changed: upgrade the hub";
+            return self.unusable_error(why);
+        }
+        self.denied_error(&format!("{} {}", status.as_u16(), format_problem(&problem)))
     }
 
     /// Sends a request that only lockkeeper-hub supports. Returns `None` if the server is another
@@ -286,8 +288,8 @@ impl FleetLockClient {
         Err(self.classify_refusal(status, read_problem(response).await, hints))
     }
 
-    /// Classifies an error response from any FleetLock server as busy, duplicate id, unreachable or
-    /// unusable.
+    /// Classifies an error response from any FleetLock server as busy, duplicate id, unreachable,
+    /// denied or unusable.
     fn classify_refusal(
         &self,
         status: StatusCode,
@@ -307,6 +309,8 @@ impl FleetLockClient {
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
         {
             self.unreachable_error(&text).into()
+        } else if DENIED_ERROR_KINDS.contains(&problem.kind.as_str()) {
+            self.denied_error(&text).into()
         } else {
             self.unusable_error(&text).into()
         }
@@ -314,6 +318,10 @@ impl FleetLockClient {
 
     fn unreachable_error(&self, cause: &str) -> LockStoreError {
         LockStoreError::Unreachable { message: format!("{}: {cause}", self.url()) }
+    }
+
+    fn denied_error(&self, cause: &str) -> LockStoreError {
+        LockStoreError::Denied { message: format!("{}: {cause}", self.url()) }
     }
 
     pub(super) fn unusable_error(&self, cause: &str) -> LockStoreError {

@@ -243,7 +243,9 @@ async fn test_connection(
             Err(CliError::Store(format!("{url} is not lockkeeper-hub")))
         }
         Ok(_) => Ok(store),
-        Err(LockStoreError::Unusable { message }) if is_refusal(&message) => {
+        Err(LockStoreError::Unusable { message } | LockStoreError::Denied { message })
+            if is_refusal(&message) =>
+        {
             Err(CliError::Failed(format!(
                 "{url} refused the token: the join string is wrong or revoked; `lockkeeper-hub init` prints the \
                     current string"
