@@ -146,3 +146,6 @@ def come_and_go(lab: Lab, webs: list[Node], hub: Node) -> None:
     hubs.join(leaving, hubs.run(hub, "init"))
     until("it is back", lambda: len(hubs.status(hub)["machines"]) == 2, 30)
     lab.say(hubs.run(hub, "status"))
+    hubs.run(hub, "revoke", "alice")
+    assert "rights of an ordinary machine" in admin.rebootctl("halt", "--reason", "still allowed").stderr
+    assert "only an administrator" in admin.rebootctl("set-max", "3", check=False).stderr

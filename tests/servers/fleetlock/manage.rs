@@ -250,6 +250,10 @@ async fn one_person_or_machine_is_revoked_alone_and_a_rotation_shows_who_is_behi
     .unwrap();
     revoke(&hub.config, hub.host.gid, "alice").await.unwrap();
     assert!(admins[0].read_fleet().await.is_err() && admins[1].read_fleet().await.is_ok());
+    for (admin, is_revoked) in admins.iter().zip([true, false]) {
+        let SlotStore::FleetLock(admin) = admin else { unreachable!() };
+        assert_eq!(admin.is_token_refused().await.unwrap(), is_revoked);
+    }
     assert!(
         !fs::read_to_string(hub.config.with_file_name("viewers"))
             .unwrap()

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::{
     FleetLockStore,
     access::{Access, AccessRequest},
+    reminder::ClientIdentity,
     wire::{
         DocumentsRequest, HUB_ACCESS_URL_PATH, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH,
         HUB_NODE_RECORD_URL_PATH, HUB_QUARANTINE_URL_PATH, HUB_SETTINGS_URL_PATH,
@@ -132,6 +133,13 @@ impl FleetLockStore {
     /// Asks what this client's token may do. Returns `None` if the server cannot tell.
     pub async fn access(&self, request: &AccessRequest) -> Result<Option<Access>, LockStoreError> {
         self.http.request_from_hub(HUB_ACCESS_URL_PATH, request).await
+    }
+
+    /// Returns whether the server refuses this client's token, as after `lockkeeper-hub revoke`.
+    pub async fn is_token_refused(&self) -> Result<bool, LockStoreError> {
+        let caller = ClientIdentity::default();
+        let request = self.http.transport.post(HUB_ACCESS_URL_PATH, b"{}".to_vec(), &caller);
+        Ok(Box::pin(request).await?.status() == reqwest::StatusCode::UNAUTHORIZED)
     }
 
     /// Returns a text that stays the same as long as this machine is in the same fleet.

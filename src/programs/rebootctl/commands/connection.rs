@@ -111,7 +111,7 @@ impl LockConnection {
         let (store, own_group) = match self {
             Self::Store(store) => (store.clone(), String::new()),
             Self::Agent => {
-                let Some(hub) = hub_as_administrator() else {
+                let Some(hub) = hub_as_administrator().await? else {
                     let change = Json::new(change)?;
                     let response =
                         agent_control_proxy().await?.change_lock_group(group, change).await;
@@ -135,9 +135,9 @@ impl LockConnection {
     }
 
     /// Returns the store itself, for what the agent does not pass on.
-    pub(super) fn store(&self) -> Result<SlotStore, CliError> {
+    pub(super) async fn store(&self) -> Result<SlotStore, CliError> {
         match self {
-            Self::Agent => store_of_fleet(),
+            Self::Agent => store_of_fleet().await,
             Self::Store(store) => Ok(store.clone()),
         }
     }

@@ -196,7 +196,7 @@ pub async fn forget_machine(
         return Err(CliError::failed("a machine is forgotten in all groups: leave out --group"));
     }
     let connection = LockConnection::from_target(&target);
-    let store = connection.store()?;
+    let store = connection.store().await?;
     let (fleet, none) = (store.read_fleet().await?, || format!("no machine is called {query}"));
     let holders = fleet.holders();
     // A machine that was installed again has left a silent record with its name.

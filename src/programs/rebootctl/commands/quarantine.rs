@@ -187,7 +187,7 @@ impl LockConnection {
         match self {
             Self::Agent => {
                 // The agent then finds the store changed, and only updates its own entries.
-                if let Some((hub, _)) = hub_as_administrator() {
+                if let Some((hub, _)) = hub_as_administrator().await? {
                     hub.change_quarantine(change).await?;
                 }
                 Ok(agent_control_proxy().await?.change_quarantine(Json::new(change)?).await?)

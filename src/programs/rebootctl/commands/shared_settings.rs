@@ -26,8 +26,8 @@ pub(super) async fn run_shared_command(command: SharedCommand) -> Result<u8, Cli
         }
         SharedCommand::Unset { key, scope } => change_setting(key, None, false, scope).await,
         SharedCommand::Shared(LockCommandArgs { output, target }) => {
-            let mut values =
-                LockConnection::from_target(&target).store()?.shared_settings(None).await?.values;
+            let store = LockConnection::from_target(&target).store().await?;
+            let mut values = store.shared_settings(None).await?.values;
             values.retain(|value| {
                 target
                     .group
@@ -95,7 +95,7 @@ async fn change_setting(
     };
     check(&asked)?;
     let connection = LockConnection::from_target(&target);
-    let store = connection.store()?;
+    let store = connection.store().await?;
     // The agent first gives back what a restored store lacks.
     connection.refresh_agent().await;
     let before = store.shared_settings(None).await?;
