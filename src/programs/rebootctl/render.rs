@@ -100,15 +100,17 @@ pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> S
 }
 
 /// Formats the locks of several groups, with a heading for each if there is more than one. `target`
-/// holds the `--endpoint` options, if any, to repeat in suggested commands.
+/// is `None` for all of this machine's groups, and else holds any `--endpoint` options. Suggested
+/// commands then name the group, and repeat those.
 #[must_use]
-pub fn format_group_locks(locks: &[LockGroupDoc], now: Timestamp, target: &str) -> String {
+pub fn format_group_locks(locks: &[LockGroupDoc], now: Timestamp, target: Option<&str>) -> String {
     let format_group = |group_lock: &LockGroupDoc| {
-        let group = if locks.len() > 1 || !target.is_empty() {
+        let group = if locks.len() > 1 || target.is_some() {
             format!(" --group {}", sanitize_to_one_line(&group_lock.group))
         } else {
             String::new()
         };
+        let target = target.unwrap_or_default();
         format_group_lock(group_lock, now, &format!("rebootctl resume{group}{target}"))
     };
     match locks {
@@ -213,7 +215,7 @@ pub fn format_lock_history(entries: &[LockHistoryEntry]) -> String {
 /// Formats the complete output of `rebootctl status`: the locks, then this node's state.
 #[must_use]
 pub fn format_status(doc: &AgentStatusDoc, now: Timestamp) -> String {
-    let mut text = format_group_locks(&doc.locks, now, "");
+    let mut text = format_group_locks(&doc.locks, now, None);
     let _ = write!(
         text,
         "\nThis node: {} (group {}, strategy {}), {}: {}\n",
@@ -503,10 +505,10 @@ mod tests {
         };
         let output =
             |groups: &[LockGroupDoc], target| format_group_locks(groups, at_minute(3), target);
-        assert!(output(&[halted("db")], "").contains("until `rebootctl resume`\n"));
-        let both = output(&[halted("db"), halted("rack-a")], "");
+        assert!(output(&[halted("db")], None).contains("until `rebootctl resume`\n"));
+        let both = output(&[halted("db"), halted("rack-a")], None);
         assert!(both.contains("until `rebootctl resume --group rack-a`\n"), "{both}");
-        let remote = output(&[halted("db")], " --endpoint http://192.0.2.1:2379");
+        let remote = output(&[halted("db")], Some(" --endpoint http://192.0.2.1:2379"));
         let command = "`rebootctl resume --group db --endpoint http://192.0.2.1:2379`";
         assert!(remote.contains(command), "{remote}");
     }

@@ -113,6 +113,19 @@ async fn a_scripted_halt_and_resume_keep_a_failure_halt_in_another_group() {
 }
 
 #[tokio::test]
+async fn status_shows_a_group_that_the_machine_is_not_in() {
+    let cluster = Cluster::start(1).await;
+    let node = Node::join(&cluster).await;
+    halt_for_failed_update(&cluster, "web", "web-2", "nginx is down").await;
+    let status = node.run_ok("status --group web").await;
+    assert!(status.contains(": nginx is down\n"), "{status}");
+    assert!(status.contains("`rebootctl resume --group web`"), "{status}");
+    node.run_ok("queue --group web").await;
+    let (code, text) = node.run("status --group wbe").await;
+    assert!(code == 1 && text.contains("no machine is in group \"wbe\""), "{text}");
+}
+
+#[tokio::test]
 async fn lock_and_unlock_find_a_machine_by_its_name_in_any_group() {
     let cluster = Cluster::start(1).await;
     let node = Node::join(&cluster).await;

@@ -86,10 +86,16 @@ impl LockConnection {
                 views.iter().map(doc).collect()
             }
         };
-        match group {
-            Some(group) => Ok(vec![select_lock_of_group(locks, group)?]),
-            None => Ok(locks),
+        let Some(group) = group else { return Ok(locks) };
+        if let Some(lock) = locks.into_iter().find(|lock| lock.group == group) {
+            return Ok(vec![lock]);
         }
+        // The agent's status has only its own groups.
+        let fleet = Box::pin(self.fetch_fleet()).await;
+        let fleet = fleet
+            .map_err(|error| error.with_note(&format!("this machine is not in group {group:?}")))?;
+        ensure_fleet_has_group(&fleet, group)?;
+        Ok(vec![lock_in_fleet(&fleet, group)])
     }
 
     /// Returns the lock of `group`. If it is `None`, uses the agent's first group, or "default"
@@ -307,15 +313,20 @@ pub async fn fetch_local_agent_status() -> Result<AgentStatusDoc, CliError> {
     Ok(agent_status_proxy().await?.agent_status().await?.parse()?)
 }
 
-fn select_lock_of_group(locks: Vec<LockGroupDoc>, group: &str) -> Result<LockGroupDoc, CliError> {
-    let mut known: Vec<String> = locks.iter().map(|lock| lock.group.clone()).collect();
-    let found = locks.into_iter().find(|lock| lock.group == group);
-    known.sort();
-    found.ok_or_else(|| {
-        let known = known.join(", ");
-        CliError::Failed(format!(
-            "this machine is not in group {group:?}; it is in {known} (use --endpoint for other groups)"
-        ))
+/// Fails if `group` has neither a machine nor a lock, as after a typing error.
+pub(super) fn ensure_fleet_has_group(fleet: &Fleet, group: &str) -> Result<(), CliError> {
+    let is_member = |machine: &FleetMachine| machine.groups().iter().any(|own| own == group);
+    if fleet.groups.contains_key(group) || fleet.machines.values().any(is_member) {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!("no machine is in group {group:?}; see rebootctl nodes --long")))
+}
+
+/// Returns the lock of `group` as `fleet` shows it.
+pub(super) fn lock_in_fleet(fleet: &Fleet, group: &str) -> LockGroupDoc {
+    let view = fleet.groups.get(group).cloned().unwrap_or_default();
+    LockGroupDoc::from_group_view(group, &view, Some(clock::wall_clock_now()), |id| {
+        fleet.machines.get(id).map(|machine| (&*machine.record).into()).unwrap_or_default()
     })
 }
 

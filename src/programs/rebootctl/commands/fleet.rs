@@ -17,7 +17,9 @@ use lockkeeper_fleet::{
 use lockkeeper_host::clock;
 use serde::{Serialize, Serializer};
 
-use super::connection::{LockConnection, agent_control_proxy, agent_status_proxy};
+use super::connection::{
+    LockConnection, agent_control_proxy, agent_status_proxy, ensure_fleet_has_group,
+};
 use crate::{
     args::LockCommandArgs,
     error::CliError,
@@ -143,13 +145,8 @@ pub async fn show_fleet_forecast(
         .resolve_in_future(now, &zone)
         .ok_or_else(|| CliError::failed("--until must be in the future"))?;
     let snapshot = LockConnection::from_target(&target).fetch_fleet().await?;
-    if let Some(group) = &target.group
-        && !snapshot.groups.contains_key(group)
-        && !snapshot.machines.values().any(|machine| machine.groups().contains(group))
-    {
-        return Err(CliError::Failed(format!(
-            "no machine is in group {group:?}; see rebootctl nodes --long"
-        )));
+    if let Some(group) = &target.group {
+        ensure_fleet_has_group(&snapshot, group)?;
     }
     let found = forecast::forecast_fleet_outages(&snapshot, target.group.as_deref(), now, until);
     output.print(&found, |found| fleet::format_forecast(found, &zone))

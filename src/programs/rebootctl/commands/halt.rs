@@ -14,16 +14,14 @@ use lockkeeper_core::{
     },
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_fleet::{
-    overview::{Fleet, FleetMachine},
-    record::HolderActivity,
-};
+use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_host::clock;
 use lockkeeper_lock::etcd::EtcdConnectionSettings;
 
 use super::{
     connection::{
         DEFAULT_LOCK_GROUP, LockConnection, fetch_local_agent_status, format_etcd_options,
+        lock_in_fleet,
     },
     lock::{admin_identity, build_admin_lock_change},
 };
@@ -66,11 +64,8 @@ async fn fetch_all_locks(
         ensure_change_reaches_fleet(&fetch_local_agent_status().await?, verb, &[])?;
     }
     let fleet = connection.fetch_fleet().await?;
-    let lock = |group: &String| {
-        let view = fleet.groups.get(group).cloned().unwrap_or_default();
-        LockGroupDoc::from_group_view(group, &view, None, |_| HolderActivity::default())
-    };
-    let mut locks: Vec<_> = groups_of_fleet(&fleet).into_iter().map(lock).collect();
+    let groups = groups_of_fleet(&fleet).into_iter();
+    let mut locks: Vec<_> = groups.map(|group| lock_in_fleet(&fleet, group)).collect();
     // Its members are in other groups, too.
     locks.retain(|lock| lock.group != ETCD_MEMBERS_GROUP || lock.halt.is_some());
     if locks.is_empty() {

@@ -27,7 +27,7 @@ use super::{
     agent::{fetch_last_update, fetch_own_machine, show_login_message},
     connection::{
         LockConnection, etcd_access_from_target, fetch_local_agent_status as agent_status,
-        format_etcd_options,
+        format_etcd_options, lock_in_fleet,
     },
 };
 use crate::{
@@ -66,7 +66,7 @@ pub async fn show_status(args: StatusArgs) -> Result<u8, CliError> {
         LockConnection::Agent => String::new(),
         LockConnection::Store(_) => format_etcd_options(&etcd_access_from_target(&args.target)),
     };
-    output.print(&locks, |locks| render::format_group_locks(locks, now, &target))
+    output.print(&locks, |locks| render::format_group_locks(locks, now, Some(target.as_str())))
 }
 
 pub async fn take_lock_slot(
@@ -244,17 +244,9 @@ async fn partition_locks_for_unlock(
         )));
     }
     if let Some(fleet) = fleet {
-        let activity = |id: &str| {
-            fleet.machines.get(id).map(|machine| (&*machine.record).into()).unwrap_or_default()
-        };
-        for (name, view) in &fleet.groups {
+        for name in fleet.groups.keys() {
             if locks.iter().all(|lock| lock.group != *name) {
-                locks.push(LockGroupDoc::from_group_view(
-                    name,
-                    view,
-                    Some(clock::wall_clock_now()),
-                    activity,
-                ));
+                locks.push(lock_in_fleet(fleet, name));
             }
         }
     }
