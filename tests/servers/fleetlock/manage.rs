@@ -204,6 +204,8 @@ async fn machines_follow_a_move_and_root_follows_only_the_hubs_word() {
     for (untold, agent) in [("a, b.", &a), ("b.", &b)] {
         let refusal = move_hub(&hub.config, &hub.host, &options).await.unwrap_err().to_string();
         assert!(refusal.contains(&format!("told: {untold}")) && key() == old_key, "{refusal}");
+        let next = hub.url.replace("127.0.0.1", "127.0.0.3");
+        assert!(refusal.contains(&format!("announcement of {next} stays in force")), "{refusal}");
         agent.report().await;
     }
     move_hub(&hub.config, &hub.host, &options).await.unwrap();

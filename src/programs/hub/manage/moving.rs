@@ -80,8 +80,10 @@ pub async fn move_hub(
     if !untold.is_empty() && !options.force {
         return Err(InitError::Refused(format!(
             "nothing was switched, because these machines have not been told: {}. They are off, or their agent \
-             is older than 0.3. Run this again, or add --force and tell them with `rebootctl join`",
-            list_names(&untold)
+             is older than 0.3. Run this again, or add --force and tell them with `rebootctl join`. The announcement \
+             of {} stays in force, until the next `lockkeeper-hub move` replaces it",
+            list_names(&untold),
+            next.url
         )));
     }
     // The key first: `init` completes this if it is interrupted.
