@@ -2,9 +2,9 @@
 //! old one, synced, and renamed over it.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::{self, Read, Write as _},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt as _, fchown},
     path::{Path, PathBuf},
 };
 
@@ -223,6 +223,25 @@ pub fn replace_file_from_reader(path: &Path, source: &mut impl Read, mode: u32) 
     fsync_parent_dir(path)
 }
 
+/// Like [`replace_file_atomically`], but the file has exactly `mode`, whatever the umask is, and the
+/// group `gid` before it gets its name. Until then only its owner can read it.
+pub fn replace_file_with_group(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    gid: Option<u32>,
+) -> io::Result<()> {
+    let temporary = temporary_path_for_atomic_write(path);
+    let _ = fs::remove_file(&temporary);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    file.write_all(content)?;
+    fchown(&file, None, gid)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    fsync_parent_dir(path)
+}
+
 /// Syncs the parent directory of `path`, which makes the file's creation or removal durable.
 pub fn fsync_parent_dir(path: &Path) -> io::Result<()> {
     let dir = match path.parent() {
@@ -234,7 +253,7 @@ pub fn fsync_parent_dir(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::os::unix::fs::MetadataExt;
 
     use serde::Deserialize;
 

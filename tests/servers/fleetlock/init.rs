@@ -127,7 +127,8 @@ fn the_next_run_completes_one_that_was_interrupted_after_any_file() {
             fs::remove_file(path).unwrap();
         }
         let kept = files(dir.path());
-        fs::write(format!("{}.init-new", order[done].display()), "half").unwrap();
+        let name = order[done].file_name().unwrap().display();
+        fs::write(dir.path().join(format!(".{name}.new")), "half").unwrap();
         assert_eq!(init(dir.path(), Some("hub.example.com")).unwrap().written, order[done..]);
         let after = files(dir.path());
         assert!(after.len() == order.len() && kept.iter().all(|(path, text)| after[path] == *text));

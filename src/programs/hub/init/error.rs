@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use lockkeeper_config::ConfigErrors;
-use lockkeeper_host::{command::CommandError, node::NodeError};
+use lockkeeper_host::{command::CommandError, node::NodeError, state_file::StateFileError};
 use lockkeeper_lock::{LockStoreError, fleetlock::join::JoinStringError};
 
 use crate::{console::ConsoleError, secrets_error::SecretsError};
@@ -53,6 +53,8 @@ pub enum InitError {
     JoinString { tokens: PathBuf, source: JoinStringError },
     #[error("cannot {action} {path}")]
     File { action: &'static str, path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    StateFile(#[from] StateFileError),
     #[error(transparent)]
     Secrets(#[from] SecretsError),
     #[error(transparent)]

@@ -8,6 +8,7 @@ use std::{
 };
 
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings, load_hub_settings, parse_hub_settings};
+use lockkeeper_host::state_file::remove_state_file;
 use lockkeeper_lock::fleetlock::join::{JoinString, VERIFIED_BY_CA, certificate_fingerprint};
 
 use super::{
@@ -16,8 +17,7 @@ use super::{
     error::InitError,
     host::HubHost,
     writer::{
-        FileWriter, create_and_lock_dir, is_missing_or_empty, pending_path, remove_if_present,
-        replace_by_pending,
+        FileWriter, create_and_lock_dir, is_missing_or_empty, pending_path, replace_by_pending,
     },
 };
 use crate::{
@@ -96,7 +96,7 @@ pub fn prepare_hub_files(
     }
     // Machines must not go on being told to trust a certificate that has been replaced.
     if settings.tls.as_ref().is_some_and(|tls| writer.written.contains(&tls.key_file)) {
-        remove_if_present(&join_file.with_file_name(NEXT_ADDRESS_FILE))?;
+        remove_state_file(&join_file.with_file_name(NEXT_ADDRESS_FILE))?;
     }
 
     let mut join_string = |tokens: &Path| -> Result<JoinString, InitError> {

@@ -2,8 +2,8 @@
 
 use std::{
     fs::{self, File, Permissions},
-    io::{self, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown},
+    io,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -55,15 +55,6 @@ pub(crate) fn read_text(path: &Path) -> Result<String, InitError> {
     fs::read_to_string(path).map_err(file_error("read", path))
 }
 
-pub(crate) fn remove_if_present(path: &Path) -> Result<(), InitError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(file_error("remove", path)(error))
-        }
-        _ => Ok(()),
-    }
-}
-
 pub(crate) fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> InitError {
     move |source| InitError::File { action, path: path.to_owned(), source }
 }
@@ -108,20 +99,8 @@ impl FileWriter {
         content: impl AsRef<[u8]>,
         mode: u32,
     ) -> Result<(), InitError> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(".init-new");
-        let write = || -> io::Result<()> {
-            let _ = fs::remove_file(&temporary);
-            let mut file =
-                File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            file.write_all(content.as_ref())?;
-            fchown(&file, None, Some(self.gid))?;
-            file.set_permissions(Permissions::from_mode(mode))?;
-            file.sync_all()?;
-            fs::rename(&temporary, path)?;
-            state_file::fsync_parent_dir(path)
-        };
-        write().map_err(file_error("write", path))?;
+        state_file::replace_file_with_group(path, content.as_ref(), mode, Some(self.gid))
+            .map_err(file_error("write", path))?;
         self.written.push(path.to_owned());
         Ok(())
     }

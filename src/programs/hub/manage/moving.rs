@@ -8,6 +8,7 @@ use std::{
 
 use lockkeeper_config::hub::HubTlsSettings;
 use lockkeeper_core::text::counted;
+use lockkeeper_host::state_file::remove_state_file;
 use lockkeeper_lock::fleetlock::{access::HubAddress, join::JoinString};
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +21,7 @@ use crate::{
         files::{ADDRESS_FILE, PreparedHub, prepare_hub_files},
         host::HubHost,
         report::join_command,
-        writer::{FileWriter, pending_path, read_text, remove_if_present, replace_by_pending},
+        writer::{FileWriter, pending_path, read_text, replace_by_pending},
     },
     secrets::{NEXT_ADDRESS_FILE, beside_join_tokens, load_tls_acceptor, read_certificates},
 };
@@ -96,7 +97,7 @@ pub async fn move_hub(
     }
     writer.write(&config.with_file_name(ADDRESS_FILE), format!("{address}\n"), 0o644)?;
     if untold.is_empty() {
-        remove_if_present(&announcement)?;
+        remove_state_file(&announcement)?;
     }
     reload(&hub.settings).await?;
 
@@ -164,7 +165,7 @@ fn prepare_certificate(
     } else if current.is_valid_for(&address.host) {
         return Ok((Some(read(&tls.cert_file)?), None));
     } else {
-        remove_if_present(&new_key)?;
+        remove_state_file(&new_key)?;
         tls.key_file.clone()
     };
     // A second run announces the same certificate, so that those who have it need not be told again.

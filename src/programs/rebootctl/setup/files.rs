@@ -2,13 +2,12 @@
 
 use std::{
     fs::{self, Permissions},
-    io::{self, Write as _},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::state_file::fsync_parent_dir;
-use tempfile::NamedTempFile;
+use lockkeeper_host::state_file::replace_file_with_group;
 
 /// A file as it should be after the setup. It has no `Debug`, because it may hold a secret.
 pub(super) struct PlannedFile {
@@ -39,15 +38,8 @@ impl PlannedFile {
         if has_rights && fs::read(&self.path)? == self.content {
             return Ok(false);
         }
-        let dir = self.path.parent().unwrap_or(Path::new("/"));
-        fs::create_dir_all(dir)?;
-        let mut file = NamedTempFile::new_in(dir)?;
-        file.write_all(&self.content)?;
-        fchown(file.as_file(), None, gid)?;
-        file.as_file().set_permissions(Permissions::from_mode(mode))?;
-        file.as_file().sync_all()?;
-        file.persist(&self.path)?;
-        fsync_parent_dir(&self.path).map(|()| true)
+        fs::create_dir_all(self.path.parent().unwrap_or(Path::new("/")))?;
+        replace_file_with_group(&self.path, &self.content, mode, gid).map(|()| true)
     }
 }
 
