@@ -77,6 +77,12 @@ impl AddressFile {
         Addresses { schema: SCHEMA, configured: configured.to_owned(), current, next }
     }
 
+    /// Makes `next` the current one of `addresses`, and returns whether that is stored.
+    pub(super) fn switch_to(&self, next: AnnouncedAddress, addresses: Addresses) -> bool {
+        tracing::info!(url = next.address.url, "the hub has moved");
+        self.save(&Addresses { current: Some(next), next: None, ..addresses })
+    }
+
     /// Returns whether the addresses are stored now.
     pub(super) fn save(&self, addresses: &Addresses) -> bool {
         let is_saved = self.is_writable()

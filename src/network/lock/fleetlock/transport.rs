@@ -149,9 +149,7 @@ impl Transport {
         let request = Request { path: HUB_ACCESS_URL_PATH, body: b"{}", caller };
         let response = timeout(SUCCESSOR_TIMEOUT, self.send_to(Some(&next.address), None, request));
         response.await.ok()?.ok().filter(is_from_hub)?;
-        info!(url = next.address.url, "the hub has moved");
-        addresses.current = Some(next);
-        file.save(&addresses).then_some(())
+        file.switch_to(next, addresses).then_some(())
     }
 
     /// Tries the current address, and then the next one.
@@ -167,9 +165,7 @@ impl Transport {
         }
         match self.send_to(Some(&next.address), latest.as_deref(), request).await {
             Ok(response) if is_from_hub(&response) => {
-                info!(url = next.address.url, "the hub has moved");
-                addresses.current = Some(next);
-                file.save(&addresses);
+                file.switch_to(next, addresses);
                 Ok(response)
             }
             _ => first,
