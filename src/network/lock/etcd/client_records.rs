@@ -9,9 +9,6 @@ use lockkeeper_fleet::record::RelayedRecord;
 use super::{EtcdStore, NODE_RECORD_PAGE_SIZE, RecordCache, overview::parse_or_warn};
 use crate::error::LockStoreError;
 
-/// Fewer records are read again, which takes one request.
-const MIN_RECORDS_TO_SHARE: usize = 250;
-
 impl EtcdStore {
     /// With a cache and many records, this may get them from a reading that was already under way.
     pub(crate) async fn visit_client_records(
@@ -38,7 +35,8 @@ impl EtcdStore {
                 return Ok(());
             }
             let cached = records.lock().await;
-            if cached.len() > MIN_RECORDS_TO_SHARE {
+            // Fewer records are read again, which takes one request.
+            if i64::try_from(cached.len()).is_ok_and(|count| count > NODE_RECORD_PAGE_SIZE) {
                 cached.values().for_each(|(_, relayed)| visit(relayed));
                 return Ok(());
             }
