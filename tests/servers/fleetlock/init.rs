@@ -165,7 +165,7 @@ fn a_configuration_by_hand_is_kept_and_the_missing_keys_are_named() {
     let error = init_error(dir.path(), None);
     let keys: Vec<_> =
         error.lines().filter_map(|line| line.strip_prefix("  in [auth]: ")).collect();
-    assert_eq!((keys.len(), error.lines().count()), (2, 3), "{error}");
+    assert_eq!((keys.len(), error.lines().count()), (3, 7), "{error}");
     settings = format!("{settings}[auth]\n{}\n", keys.join("\n"));
     fs::write(&config, &settings).unwrap();
     let hub = init(dir.path(), None).unwrap();
@@ -183,6 +183,26 @@ fn a_configuration_by_hand_is_kept_and_the_missing_keys_are_named() {
         init(dir.path(), None).unwrap().join.to_string().starts_with("lockkeeper://hub:4444/ca/")
     );
     assert!(init_error(dir.path(), Some("other")).contains("is not valid for other"));
+}
+
+#[test]
+fn the_missing_keys_give_the_settings_of_a_new_hub_but_keep_a_configured_etcd() {
+    for address in [None, Some("https://hub")] {
+        let dir = tempfile::tempdir().unwrap();
+        let (config, new) = (dir.path().join("hub.toml"), init(dir.path(), address).unwrap());
+        fs::write(&config, "etcd.endpoints = [\"http://192.0.2.1:2379\"]\n").unwrap();
+        assert!(!init_error(dir.path(), address).contains("store = "));
+
+        let edited = "settle = \"0s\"\n";
+        fs::write(&config, edited).unwrap();
+        let error = init_error(dir.path(), address);
+        let dotted = |line: &str| {
+            line.replace("  at the top: ", "").replace("  in [", "").replace("]: ", ".")
+        };
+        let keys: Vec<_> = error.lines().skip(1).map(dotted).collect();
+        fs::write(&config, format!("{edited}{}\n", keys.join("\n"))).unwrap();
+        assert_eq!(init(dir.path(), address).unwrap().settings, new.settings, "{error}");
+    }
 }
 
 #[test]

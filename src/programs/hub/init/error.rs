@@ -18,7 +18,7 @@ pub enum InitError {
     #[error(transparent)]
     Config(#[from] ConfigErrors),
     #[error(
-        "{config} was configured by hand, so nothing was changed. Add these keys, and run this command again: it \
+        "{config} was configured by hand, so nothing was changed. Set these keys, and run this command again: it \
          creates the files that they name. Clients that use the hub already will need HTTPS and a token.\n{keys}"
     )]
     MissingKeys { config: PathBuf, keys: String },

@@ -7,7 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_config::hub::{HubSettings, HubTlsSettings, load_hub_settings, parse_hub_settings};
+use lockkeeper_config::{
+    hub::{HubLockStoreKind, HubSettings, HubTlsSettings, load_hub_settings, parse_hub_settings},
+    settings::EtcdSettings,
+};
 use lockkeeper_host::state_file::remove_state_file;
 use lockkeeper_lock::fleetlock::join::{JoinString, VERIFIED_BY_CA, certificate_fingerprint};
 
@@ -29,6 +32,7 @@ use crate::{
 pub(crate) const ADDRESS_FILE: &str = "address";
 const JOIN_TOKENS_FILE: &str = "join-tokens";
 const ADMIN_TOKENS_FILE: &str = "admin-tokens";
+const VIEWERS_FILE: &str = "viewers";
 const CERT_FILE: &str = "tls.crt";
 const KEY_FILE: &str = "tls.key";
 const DEFAULT_PORT: u16 = 3333;
@@ -201,9 +205,8 @@ fn config_text(dir: &Path, any_address: IpAddr, address: Option<&PublicAddress>)
     let (dir, is_proxy) = (dir.display(), address.is_some_and(|address| address.is_proxy));
     let port = address.and_then(|address| address.port).filter(|port| !is_proxy && *port >= 1024);
     let ip = if is_proxy { Ipv4Addr::LOCALHOST.into() } else { any_address };
-    let page_port = DEFAULT_PORT + 1 + u16::from(port == Some(DEFAULT_PORT + 1));
-    let [lock, page] =
-        [port.unwrap_or(DEFAULT_PORT), page_port].map(|port| SocketAddr::new(ip, port));
+    let port = port.unwrap_or(DEFAULT_PORT);
+    let [lock, page] = [port, page_port_beside(port)].map(|port| SocketAddr::new(ip, port));
     let tls =
         format!("[tls]\ncert_file = \"{dir}/{CERT_FILE}\"\nkey_file = \"{dir}/{KEY_FILE}\"\n\n");
     let tls = if is_proxy { "" } else { &tls };
@@ -219,29 +222,41 @@ strict = true
 
 {tls}[view]
 listen = "{page}"
-token_file = "{dir}/viewers"
+token_file = "{dir}/{VIEWERS_FILE}"
 "#
     )
 }
 
-/// Lists the settings without which other machines cannot join, one per line. `any_address` is `None`
+/// Lists the settings that a new hub would get and `hub` lacks, one per line. `any_address` is `None`
 /// behind a proxy.
 fn missing_keys(hub: &HubSettings, dir: &Path, any_address: Option<IpAddr>) -> String {
-    let file = |name: &str| dir.join(name).display().to_string();
-    let listen =
-        SocketAddr::new(any_address.unwrap_or(hub.listen.ip()), hub.listen.port()).to_string();
+    let file = |name: &str| format!("\"{}\"", dir.join(name).display());
+    let (own_ip, port) = (hub.listen.ip(), hub.listen.port());
+    let ip = if own_ip.is_loopback() { any_address } else { any_address.and(Some(own_ip)) };
+    let at =
+        |port| format!("\"{}\"", SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port));
     let lacks_tls = any_address.is_some() && hub.tls.is_none();
+    let lacks_store = hub.store == HubLockStoreKind::Etcd && hub.etcd == EtcdSettings::default();
+    let store = "\"embedded\"  # unless the lock is in etcd on this machine";
     let keys = [
-        (any_address.is_some() && hub.listen.ip().is_loopback(), "listen", listen),
+        (any_address.is_some() && own_ip.is_loopback(), "listen", at(port)),
+        (lacks_store, "store", store.to_owned()),
         (hub.join_token_file.is_none(), "auth.join_token_file", file(JOIN_TOKENS_FILE)),
         (hub.admin_token_file.is_none(), "auth.admin_token_file", file(ADMIN_TOKENS_FILE)),
+        (!hub.strict, "auth.strict", "true".to_owned()),
         (lacks_tls, "tls.cert_file", file(CERT_FILE)),
         (lacks_tls, "tls.key_file", file(KEY_FILE)),
+        (hub.view.is_none(), "view.listen", at(page_port_beside(port))),
+        (hub.view.is_none(), "view.token_file", file(VIEWERS_FILE)),
     ];
     let missing = keys.into_iter().filter(|(is_missing, ..)| *is_missing);
     let lines = missing.map(|(_, key, value)| match key.split_once('.') {
-        Some((section, key)) => format!("  in [{section}]: {key} = \"{value}\""),
-        None => format!("  at the top: {key} = \"{value}\""),
+        Some((section, key)) => format!("  in [{section}]: {key} = {value}"),
+        None => format!("  at the top: {key} = {value}"),
     });
     lines.collect::<Vec<_>>().join("\n")
+}
+
+fn page_port_beside(lock_port: u16) -> u16 {
+    DEFAULT_PORT + 1 + u16::from(lock_port == DEFAULT_PORT + 1)
 }
