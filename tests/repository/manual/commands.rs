@@ -27,6 +27,7 @@ fn render_row(argument: &Arg) -> String {
     let default = argument.get_default_values().first().filter(|_| value.is_some());
     let default = default.filter(|default| !default.is_empty());
     let default = default.map(|default| format!(" Default: `{}`.", default.display()));
+    assert!(argument.get_help().is_some(), "{} has no help text", argument.get_id());
     let help = to_markdown(argument.get_help());
     let name = words.join(" ").replace('|', "\\|");
     format!("| `{name}` | {help}{} |\n", default.unwrap_or_default())

@@ -34,9 +34,13 @@ pub enum HubCommand {
         json: bool,
     },
     /// Write the hub's configuration, secrets and store to one file. The hub keeps running.
-    Backup { file: PathBuf },
+    Backup {
+        /// The file to write, a tar archive. An existing one is replaced.
+        file: PathBuf,
+    },
     /// Replace this machine's hub by a backup, and start it.
     Restore {
+        /// A file that backup has written.
         file: PathBuf,
         /// The address at which machines reach the hub now, as for init.
         #[arg(long, value_name = "HOST[:PORT]")]
@@ -48,8 +52,10 @@ pub enum HubCommand {
     Move(MoveArgs),
     /// Give a person a token with their name, and print it.
     Grant {
+        /// An admin may act on the page and with rebootctl. A viewer may only read the page and the metrics.
         #[arg(value_parser = ["admin", "viewer"])]
         role: String,
+        /// The person's name, which the history shows: a letter, then letters, digits and `-._@`.
         name: String,
     },
     /// Lock out one person or one machine.
