@@ -5,8 +5,9 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_config::hub::HUB_CONFIG_PATH;
-use lockkeeper_core::error::format_error_chain;
+use jiff::tz::TimeZone;
+use lockkeeper_config::{hub::HUB_CONFIG_PATH, system_time_zone};
+use lockkeeper_core::{error::format_error_chain, text::localize_timestamps};
 use lockkeeper_host::command::HostCommand;
 use lockkeeper_lock::fleetlock::join::JoinString;
 
@@ -60,10 +61,28 @@ pub(super) async fn join_this_machine(
     if !output.status.success() {
         return Err(InitError::Join(output.error_output().trim().to_owned()));
     }
-    eprint!("{}", output.stderr);
-    let result: serde_json::Value = serde_json::from_str(&output.stdout).unwrap_or_default();
-    if let Some(message) = result["message"].as_str() {
-        eprintln!("{}", message.trim_end());
+    let (message, changed) =
+        parse_join_result(&output.stdout, &system_time_zone(Path::new("/")).zone);
+    eprint!("{}{message}", output.stderr);
+    Ok(changed)
+}
+
+/// Returns the text that `rebootctl join` prints without `--json`, and whether it has changed anything.
+fn parse_join_result(json: &str, zone: &TimeZone) -> (String, bool) {
+    let result: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
+    let message = result["message"].as_str().map(|text| localize_timestamps(text, zone) + "\n");
+    (message.unwrap_or_default(), result["changed"].as_bool().unwrap_or(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_result_of_the_join_has_local_times() {
+        let json = r#"{"changed": false, "message": "closed; next at 2027-01-03T04:00:00Z"}"#;
+        let (message, changed) = parse_join_result(json, &TimeZone::posix("CET-1").unwrap());
+        assert_eq!(message, "closed; next at 2027-01-03 05:00:00 CET\n");
+        assert!(!changed);
     }
-    Ok(result["changed"].as_bool().unwrap_or(true))
 }
