@@ -343,6 +343,17 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let state = match self.process.as_mut().map(Child::try_wait) {
+                None => "is not started".to_owned(),
+                Some(Ok(Some(status))) => format!("has ended by itself ({status})"),
+                Some(_) => "runs".to_owned(),
+            };
+            let log = std::fs::read_to_string(self.data.with_extension("log")).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(10)..].join("\n");
+            eprintln!("etcd member {} {state}; the end of its log:\n{tail}", self.name);
+        }
         self.kill();
         ADDRESSES_IN_USE.lock().unwrap().remove(&self.address);
     }

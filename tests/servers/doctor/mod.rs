@@ -3,7 +3,7 @@
 
 mod lock_commands;
 
-use std::{path::Path, time::Duration};
+use std::{cell::RefCell, path::Path, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
@@ -77,20 +77,31 @@ fn parse_report((code, text): (i32, String)) -> DoctorReport {
     DoctorReport { exit_code: code, document }
 }
 
-/// Runs `doctor` repeatedly until it reports the finding `code`.
-async fn wait_for_finding(endpoints: &[String], code: &str) -> DoctorReport {
-    eventually(&format!("doctor finds {code}"), || async {
-        Some(doctor(endpoints).await).filter(|report| report.codes().contains(&code))
+/// Runs `doctor` repeatedly until `is_expected` accepts its codes. Prints the findings whenever their
+/// codes change, which explains a timeout.
+async fn wait_for_report(
+    endpoints: &[String],
+    what: &str,
+    is_expected: impl Fn(&[&str]) -> bool,
+) -> DoctorReport {
+    let last = RefCell::new(None);
+    eventually(&format!("doctor finds {what}"), || async {
+        let report = doctor(endpoints).await;
+        let codes = Some(report.codes().join(" "));
+        if last.replace(codes.clone()) != codes {
+            eprintln!("waiting for {what}, doctor finds: {}", report.document["findings"]);
+        }
+        Some(report).filter(|report| is_expected(&report.codes()))
     })
     .await
 }
 
-/// Runs `doctor` repeatedly until it reports exactly the findings `codes`.
+async fn wait_for_finding(endpoints: &[String], code: &str) -> DoctorReport {
+    wait_for_report(endpoints, code, |found| found.contains(&code)).await
+}
+
 async fn wait_for_exact_findings(endpoints: &[String], codes: &[&str]) -> DoctorReport {
-    eventually(&format!("doctor finds {codes:?} and no more"), || async {
-        Some(doctor(endpoints).await).filter(|report| report.codes() == codes)
-    })
-    .await
+    wait_for_report(endpoints, &format!("{codes:?} and no more"), |found| found == codes).await
 }
 
 fn store(cluster: &Cluster) -> SlotStore {
