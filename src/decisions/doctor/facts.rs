@@ -79,6 +79,8 @@ impl DoctorMachineFacts {
 pub enum UpdateStrategyKind {
     /// lockkeeper never changes the machine.
     Off,
+    /// The strategy is "off" because of `rebootctl leave`, which also stops the agent.
+    Left,
     /// The machine updates and reboots without a fleet lock.
     Standalone,
     /// The machine takes turns with others under the fleet's lock.

@@ -67,6 +67,13 @@ fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFindin
             FindingCode::StrategyOff,
             "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
         )),
+        Ok(UpdateStrategyKind::Left) => Some(
+            finding(
+                FindingCode::StrategyOff,
+                "this machine has left its fleet, and installs no updates",
+            )
+            .with_commands(["rebootctl join STRING  # or --endpoint URL"]),
+        ),
         Ok(UpdateStrategyKind::Standalone) => Some(finding(
             FindingCode::NoFleet,
             "strategy is \"reboot\": this machine updates on its own and does not take turns with other machines",
@@ -76,7 +83,8 @@ fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFindin
 }
 
 fn diagnose_agent(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
-    let why = machine.agent.as_ref().err()?;
+    let why =
+        machine.agent.as_ref().err().filter(|_| machine.mode != Ok(UpdateStrategyKind::Left))?;
     let text = format!(
         "lockkeeperd does not respond: {why}; this machine is not updated, and a cycle that it has begun does not end"
     );

@@ -23,11 +23,11 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
         let severity = if is_enabled { finding.severity } else { FindingSeverity::Note };
         DoctorFinding { severity, ..finding }
     };
-    let no_updater = matches!(machine.mode, Ok(UpdateStrategyKind::Off))
+    let no_updater = matches!(machine.mode, Ok(UpdateStrategyKind::Off | UpdateStrategyKind::Left))
         && updaters.switched_over
         && updaters.unattended_upgrades == UnattendedUpgradesActivity::Inactive;
     [
-        no_updater.then(no_updater_finding),
+        no_updater.then(|| no_updater_finding(machine)),
         diagnose_unattended_upgrades(updaters.unattended_upgrades, is_enabled).map(adjust_severity),
         diagnose_cron_apt(updaters.cron_apt).map(adjust_severity),
         diagnose_package_kit(updaters.package_kit).map(adjust_severity),
@@ -58,10 +58,14 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
     .collect()
 }
 
-fn no_updater_finding() -> DoctorFinding {
+fn no_updater_finding(machine: &DoctorMachineFacts) -> DoctorFinding {
     let text = "nothing installs updates here: unattended-upgrades was disabled in favour of lockkeeper, whose strategy is \"off\"";
+    let switch_on = match machine.mode {
+        Ok(UpdateStrategyKind::Left) => "rebootctl join STRING  # or else",
+        _ => "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else",
+    };
     finding(FindingCode::NobodyUpdates, text).with_commands([
-        "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else",
+        switch_on,
         "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again",
     ])
 }
@@ -174,6 +178,9 @@ mod tests {
         let switched = OtherUpdaters { switched_over: true, ..OtherUpdaters::default() };
         assert_findings(Off, switched, &[("nobody-updates", Warning)]);
         assert_findings(Standalone, switched, &[]);
+        let left =
+            DoctorMachineFacts { mode: Ok(UpdateStrategyKind::Left), ..healthy_machine_facts() };
+        assert!(no_updater_finding(&left).commands[0].starts_with("rebootctl join"));
         let on =
             OtherUpdaters { unattended_upgrades: UnattendedUpgradesActivity::Installs, ..switched };
         assert_findings(Off, on, &[("unattended-upgrades-runs", Note)]);

@@ -14,6 +14,9 @@ const MAX_PART_BYTES: usize = 600;
 
 /// The login message when there is no agent to ask.
 pub const AGENT_IS_MISSING: &str = "lockkeeper: Its agent does not answer, so nothing is updated. To start it, run: systemctl restart lockkeeperd\n";
+/// Replaces [`AGENT_IS_MISSING`] after `rebootctl leave`, which stops the agent.
+pub const MACHINE_HAS_LEFT: &str =
+    "lockkeeper: This machine has left its fleet, and installs no updates until `rebootctl join`\n";
 
 /// Returns the login message: one line about the first of the `incidents`, or else about what the `status`
 /// shows to be pending. It is empty if there is nothing to say.

@@ -140,6 +140,7 @@ def come_and_go(lab: Lab, webs: list[Node], hub: Node) -> None:
     dead.power_cut()
     assert "released the slot" in admin.rebootctl("forget", dead.name).stdout
     leaving.rebootctl("leave")
+    assert "has left its fleet" in leaving.rebootctl("status", "--brief", check=False).stdout
     leaving.run("systemctl", "start", "lockkeeperd.service")
     leaving.look()
     assert leaving.status()["strategy"] == "off" and [one["name"] for one in hubs.status(hub)["machines"]] == [admin.name]

@@ -519,6 +519,18 @@ async fn an_invalid_configuration_is_reported_first() {
 }
 
 #[tokio::test]
+async fn a_machine_that_has_left_needs_no_agent() {
+    let machine = Machine::new("strategy = \"etcd-lock\"\n");
+    let drop_ins = machine.root.path().join("etc/lockkeeper/conf.d");
+    std::fs::create_dir(&drop_ins).unwrap();
+    std::fs::write(drop_ins.join("zz-left.toml"), "strategy = \"off\"\n").unwrap();
+    let report = machine.doctor().await;
+    let (_, commands) = report.finding("strategy-off");
+    assert_eq!(commands, ["rebootctl join STRING  # or --endpoint URL"]);
+    assert!(!report.codes().contains(&"agent-silent"), "{:?}", report.findings());
+}
+
+#[tokio::test]
 async fn a_health_check_that_cannot_run_is_reported_before_any_update() {
     let machine =
         Machine::new("[[probe]]\nname = \"queue\"\ncommand = [\"/usr/local/bin/check-queue\"]\n");

@@ -29,6 +29,7 @@ use crate::{
     output::{OutputFormat, WithChanged, print_text, print_unescaped},
     own_machine::OwnMachine,
     plans, render,
+    setup::left::has_left_fleet,
     terminal::steps::CLEAR_LINE,
 };
 
@@ -62,7 +63,12 @@ pub(super) async fn show_login_message() -> Result<u8, CliError> {
     let read = async { Ok(agent_status_proxy().await?.own_record().await?.parse()?) };
     let record = read.await.inspect_err(|error| {
         if matches!(error, CliError::Agent(_)) {
-            let _ = print_text(brief::AGENT_IS_MISSING);
+            let has_left = has_left_fleet(Path::new("/"));
+            let _ = print_text(if has_left {
+                brief::MACHINE_HAS_LEFT
+            } else {
+                brief::AGENT_IS_MISSING
+            });
         }
     })?;
     let whole = async {

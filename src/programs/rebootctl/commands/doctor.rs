@@ -50,6 +50,7 @@ use crate::{
     output::{OutputFormat, print_json, print_text},
     plans::excluded_kernel_warning,
     render,
+    setup::left::has_left_fleet,
 };
 
 /// Time limit for reading the fleet's node records.
@@ -165,7 +166,7 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
     let machine = DoctorMachineFacts {
         credential_denied: on_etcd.and_then(unreadable_credential_file),
         unusable_files: unusable_files.unwrap_or_default(),
-        mode: configured_strategy_kind(&settings),
+        mode: configured_strategy_kind(root, &settings),
         clock_synchronised: clock,
         other_updaters: neighbours.map(|found| OtherUpdaters {
             snaps: found.snaps && !settings.as_ref().is_ok_and(|settings| settings.snaps.update),
@@ -356,10 +357,12 @@ async fn read_node_facts<'a>(
 }
 
 fn configured_strategy_kind(
+    root: &Path,
     settings: &Result<Settings, config::ConfigErrors>,
 ) -> Result<UpdateStrategyKind, String> {
     match settings {
         Ok(settings) => Ok(match settings.strategy {
+            Strategy::Off if has_left_fleet(root) => UpdateStrategyKind::Left,
             Strategy::Off => UpdateStrategyKind::Off,
             Strategy::Reboot => UpdateStrategyKind::Standalone,
             Strategy::EtcdLock | Strategy::FleetLock => UpdateStrategyKind::Fleet,

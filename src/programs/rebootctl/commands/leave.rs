@@ -12,7 +12,7 @@ use std::{path::Path, time::Duration};
 use lockkeeper_api::AGENT_BUS_NAME;
 use lockkeeper_config::{
     self as config,
-    settings::{ReportTarget, Settings, Strategy},
+    settings::{ReportTarget, Settings},
 };
 use lockkeeper_core::{
     cycle::{adopt::determine_state_file_origin, identity::StateFileOrigin, state::State},
@@ -30,7 +30,7 @@ use crate::{
     error::CliError,
     setup::{
         agent::{AGENT_UNIT, read_agent_state, read_used_lock},
-        left::{left_drop_in_path, stay_away},
+        left::{has_left_fleet, stay_away},
     },
 };
 
@@ -42,7 +42,7 @@ const AGENT_START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn run_leave_command() -> Result<(bool, &'static str), CliError> {
     let root = Path::new("/");
     let settings = config::load_config(root)?.settings;
-    if left_drop_in_path(root).exists() && settings.strategy == Strategy::Off {
+    if has_left_fleet(root) {
         return Ok((false, "this machine has left its fleet already\n"));
     }
     if read_used_lock()?.is_some_and(|used| !used.is_same_lock(&settings.lock_selection())) {
