@@ -1,5 +1,6 @@
 //! Tests that need only the built programs, temporary files and loopback ports.
 
+mod arguments;
 mod channel;
 mod config;
 mod core_cases;

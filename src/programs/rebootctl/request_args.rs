@@ -52,13 +52,14 @@ pub struct ApplyArgs {
 
 /// Arguments of `reboot`.
 #[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("order").multiple(true).args(["now", "withdraw"])))]
 pub struct FleetRebootArgs {
     /// Reboot every machine of this lock group that has a reboot pending, each in its turn, and show
-    /// the progress. The first failure stops all. Needs --now.
-    #[arg(long, requires = "now")]
+    /// the progress. The first failure stops all. Needs --now or --withdraw.
+    #[arg(long, requires = "order")]
     pub group: Option<String>,
     /// Like --group, for all groups.
-    #[arg(long, requires = "now", conflicts_with = "group")]
+    #[arg(long, requires = "order", conflicts_with = "group")]
     pub fleet: bool,
     /// With --group or --fleet: withdraw the order to reboot.
     #[arg(long)]
