@@ -16,6 +16,16 @@ pub fn is_safe_mail_address(text: &str) -> bool {
         && !text.starts_with('-')
 }
 
+/// Returns whether `text` is safe, and its address is one word with at most one `@` inside it. This is
+/// for new input: a configuration that is in use must stay valid.
+#[must_use]
+pub fn is_well_formed_mail_address(text: &str) -> bool {
+    let address = text.rsplit_once('<').map_or(text, |(_, rest)| rest);
+    let address = address.split_once(['>', '(']).map_or(address, |(start, _)| start).trim();
+    is_safe_mail_address(text)
+        && address.splitn(2, '@').all(|part| !part.is_empty() && !part.contains([' ', '@']))
+}
+
 /// Formats `message` as a mail with headers. If `from` is `None`, sendmail fills in the sender.
 /// Otherwise the first line has the envelope sender, which `lockkeeper-mail@.service` passes on.
 #[must_use]

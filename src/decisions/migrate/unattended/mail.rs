@@ -1,7 +1,7 @@
 //! Translates the mail options of unattended-upgrades (`Mail`, `MailReport` and `Sender`) into
 //! `[notify]` settings.
 
-use lockkeeper_fleet::messages::mail::is_safe_mail_address;
+use lockkeeper_fleet::messages::mail::{is_safe_mail_address, is_well_formed_mail_address};
 
 use super::{
     options::AptOptions,
@@ -21,11 +21,8 @@ pub(super) fn translate_mail_options(
     let Some(mail) = options.get_str(MAIL_APT_OPTION) else { return };
     let to: Vec<&str> =
         mail.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
-    // Words without angle brackets are a placeholder such as "your email here".
-    let is_address = |text: &&str| {
-        is_safe_mail_address(text) && (text.contains('<') || !text.contains(char::is_whitespace))
-    };
-    if to.is_empty() || !to.iter().all(is_address) {
+    // The value may be a placeholder such as "your email here".
+    if to.is_empty() || !to.iter().copied().all(is_well_formed_mail_address) {
         return translation.leave_out_unknown_value(MAIL_APT_OPTION, mail, "notify.mail_to");
     }
     translation.add_setting("notify.mail_to", toml_array(&to), MAIL_APT_OPTION);

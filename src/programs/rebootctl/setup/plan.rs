@@ -11,6 +11,7 @@ use lockkeeper_config::{
     settings::{AfterRollback, Strategy},
     shared::{DEFAULT_WINDOWS, INIT_DROP_IN},
 };
+use lockkeeper_fleet::messages::mail::is_well_formed_mail_address;
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, UnmigratedOption};
 use url::Url;
@@ -88,6 +89,11 @@ impl<'a> Machine<'a> {
         options: &SetupOptions,
         command: SetupCommand,
     ) -> Result<SetupPlan, CliError> {
+        if let Some(text) = options.mail.iter().find(|text| !is_well_formed_mail_address(text)) {
+            return Err(CliError::Config(format!(
+                "{text:?} is not a mail address: write one in ASCII, such as \"root\" or \"ops@example.com\""
+            )));
+        }
         let mut settings = Vec::new();
         // If the drop-in has a strategy and yet "off" is in effect, an administrator has paused updates.
         if command == SetupCommand::Init
@@ -338,6 +344,18 @@ mod tests {
             let found = init(&[], None, &["--window", flag]);
             assert!(found.contains(expected), "{flag}: {found}");
         }
+    }
+
+    #[test]
+    fn a_malformed_mail_address_is_refused_only_as_an_option() {
+        let is_accepted = |text: &str| init(&[], None, &["--mail", text]).starts_with("reboot;");
+        for text in ["root", "ops@example.com", "The Ops <ops@example.com>", "root (Ops)"] {
+            assert!(is_accepted(text), "{text}");
+        }
+        for text in ["ops@", "@example.com", "ops example.com", "a@b@example.com", "Ops <>"] {
+            assert!(!is_accepted(text), "{text}");
+        }
+        assert!(init(&[(MAIN, "notify.mail_to = [\"ops@\"]")], None, &[]).starts_with("reboot;"));
     }
 
     #[test]
