@@ -1,9 +1,9 @@
 //! `rebootctl config set`, `unset` and `shared`: the windows, freezes and denied packages of a group or
 //! of the fleet.
 
-use std::path::Path;
+use std::{fmt::Write as _, path::Path};
 
-use lockkeeper_config::shared::{check_shared_setting, with_kept_entries};
+use lockkeeper_config::shared::{check_shared_setting, list_freezes, with_kept_entries};
 use lockkeeper_core::text::{format_utc, sanitize_to_one_line};
 use lockkeeper_fleet::shared_settings::SharedSetting;
 use lockkeeper_host::clock;
@@ -130,10 +130,22 @@ async fn change_setting(
     {
         eprintln!("note: no machine is in group {group} yet");
     }
+    eprint!("{}", format_ended_freezes(&asked));
     let changed = before.values != after.values;
     let when =
         if changed { "machines with lockkeeper 0.3 or later follow within a minute\n" } else { "" };
     output.print_change(changed, &(text + when))
+}
+
+/// Returns a note for each freeze that had ended when it was set, as after a mistyped year.
+fn format_ended_freezes(setting: &SharedSetting) -> String {
+    let mut text = String::new();
+    for (freeze, _) in list_freezes(setting) {
+        if freeze.to < freeze.zone.to_datetime(setting.at).date() {
+            let _ = writeln!(text, "note: the freeze until {} is in the past", freeze.to);
+        }
+    }
+    text
 }
 
 fn format_settings(values: &[SharedSetting]) -> String {
@@ -150,4 +162,23 @@ fn format_settings(values: &[SharedSetting]) -> String {
         ]
     };
     format_table(["FOR", "KEY", "BY", "SINCE", "VALUE"], values.iter().map(row))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_freeze_that_has_ended_gets_a_note() {
+        let dates = ["2001-01-01", "2026-11-01..2026-11-30", "2027-01-01"].map(str::to_owned);
+        let setting = SharedSetting {
+            group: None,
+            key: "freeze".to_owned(),
+            toml: Some(value_as_toml("freeze", &dates, None, None).unwrap()),
+            by: "root".to_owned(),
+            at: "2026-11-23T10:00:00Z".parse().unwrap(),
+        };
+        let note = "note: the freeze until 2001-01-01 is in the past\n";
+        assert_eq!(format_ended_freezes(&setting), note);
+    }
 }
