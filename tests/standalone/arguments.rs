@@ -19,3 +19,13 @@ fn an_order_to_reboot_needs_now_unless_it_is_withdrawn() {
     }
     assert_eq!(usage_error("rebootctl reboot", &[]), None);
 }
+
+#[test]
+fn a_reason_that_every_machine_shows_is_not_blank() {
+    for line in ["rebootctl channel recall 1.0.0 --reason", "rebootctl channel end beta --reason"] {
+        assert_eq!(usage_error(line, &["it loses data"]), None, "{line}");
+        for blank in ["", " "] {
+            assert_eq!(usage_error(line, &[blank]), Some(ErrorKind::ValueValidation), "{line}");
+        }
+    }
+}

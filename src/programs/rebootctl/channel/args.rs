@@ -58,7 +58,7 @@ pub enum ChannelCommand {
         /// Name of the channel.
         channel: String,
         /// Reason, or what to follow instead; shown on every machine.
-        #[arg(long)]
+        #[arg(long, value_parser = parse_reason)]
         reason: String,
     },
     /// Print this machine's installed packages as JSON, for use with `add --set`.
@@ -183,7 +183,7 @@ pub struct RecallArgs {
     #[arg(value_name = "VERSION")]
     pub release: Version,
     /// Reason for the recall; shown on every machine.
-    #[arg(long)]
+    #[arg(long, value_parser = parse_reason)]
     pub reason: String,
     /// Older release to roll machines back to (default: they keep the recalled release until
     /// there is a newer one).
@@ -197,6 +197,10 @@ pub struct RecallArgs {
     pub dry_run: bool,
     #[command(flatten)]
     pub fleet: LockSelectorArgs,
+}
+
+fn parse_reason(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("the reason is empty") } else { Ok(text.to_owned()) }
 }
 
 /// The option that changes how long signatures are valid.
