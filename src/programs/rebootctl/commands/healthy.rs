@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper_api::agent::{AgentStatusDoc, RequestProgressDoc};
 use lockkeeper_core::cycle::{
-    request::RequestOutcome,
+    request::{RequestOutcome, RequestStatus},
     verdict::{Verdict, VerdictCode},
 };
 use tokio::time::{Instant, sleep};
@@ -45,10 +45,7 @@ pub(super) async fn wait_until_healthy(limit: Duration, this_boot: bool) -> Resu
             // An aborted request still stands.
             has_awaited_request |=
                 is_requested || (can_cancel && request.outcome == Some(RequestOutcome::Aborted));
-            let bad = request.outcome.filter(|outcome| *outcome > RequestOutcome::Done);
-            if bad
-                .is_some_and(|outcome| has_awaited_request && outcome != RequestOutcome::Cancelled)
-            {
+            if has_awaited_request && has_request_failed(&request) {
                 let why = format!(
                     "the requested cycle has ended: {}",
                     request.describe().unwrap_or_default()
@@ -76,6 +73,15 @@ pub(super) async fn wait_until_healthy(limit: Duration, this_boot: bool) -> Resu
     }
 }
 
+/// A request also ends as refused if its update has passed the health checks, but a fix is still missing.
+fn has_request_failed(request: &RequestStatus) -> bool {
+    match request.outcome {
+        None | Some(RequestOutcome::Cancelled) => false,
+        Some(RequestOutcome::Refused) => !request.changed,
+        Some(outcome) => outcome > RequestOutcome::Done,
+    }
+}
+
 fn find_outage(status: &AgentStatusDoc) -> Option<&Verdict> {
     status.also.iter().chain([&status.verdict]).find(|verdict| {
         verdict.has_code(VerdictCode::FailedLater) || verdict.has_code(VerdictCode::OutOfService)
@@ -99,6 +105,22 @@ fn health_in_phase(phase: &str) -> HealthImpliedByPhase {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_verified_update_has_not_failed_because_another_is_kept_back() {
+        for (outcome, changed, has_failed) in [
+            (RequestOutcome::Done, true, false),
+            (RequestOutcome::Cancelled, false, false),
+            (RequestOutcome::Refused, true, false),
+            (RequestOutcome::Refused, false, true),
+            (RequestOutcome::Aborted, true, true),
+            (RequestOutcome::RolledBack, true, true),
+        ] {
+            let request =
+                RequestStatus { outcome: Some(outcome), changed, ..RequestStatus::default() };
+            assert_eq!(has_request_failed(&request), has_failed, "{request:?}");
+        }
+    }
 
     #[test]
     fn health_is_pending_until_a_change_is_verified() {
