@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf, process::St
 use futures_util::StreamExt as _;
 use regex::Regex;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use support::bus::Bus;
 use tokio::process::Command;
 use zbus::{MessageStream, message::Type};
@@ -182,6 +182,27 @@ async fn a_failed_holder_is_not_mended_by_a_resume() {
             && !shown.contains("resume"),
         "{shown}"
     );
+}
+
+#[tokio::test]
+async fn a_rollback_that_is_not_requested_prints_the_fields_for_scripts() {
+    let preview = json!({
+        "plan": "a".repeat(64), "packages": [], "staying": [], "reboot_expected": [], "changed_since": []
+    });
+    let replies = format!(r#""PreviewRollback": {preview}, "Documents""#);
+    let agent =
+        RecordedAgent::start("calm", |text| text.replacen(r#""Documents""#, &replies, 1)).await;
+    for (args, expected) in [
+        ("rollback --json --dry-run", json!([1, false, null, null])),
+        (
+            "rollback --json || test $? = 1",
+            json!([1, false, "refused", "nothing was changed: add --yes to roll back"]),
+        ),
+    ] {
+        let printed: Value = serde_json::from_str(&agent.in_pipe(args).await).unwrap();
+        let fields = ["schema", "changed", "outcome", "message"].map(|key| printed[key].clone());
+        assert_eq!(json!(fields), expected, "{args}");
+    }
 }
 
 #[tokio::test]

@@ -4,15 +4,17 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use lockkeeper_api::rollback::RollbackPreview;
+use lockkeeper_core::cycle::request::RequestOutcome;
+use serde_json::json;
 
 use super::{
     connection::{LockConnection, agent_control_proxy, fetch_local_agent_status},
     quarantine,
-    request::{RequestReport, report_request},
+    request::report_request,
 };
 use crate::{
     error::CliError,
-    output::{WithChanged, print_json, print_text},
+    output::{print_json, print_text},
     rollback::{RollbackArgs, format_other_rollbacks, format_rollback_preview},
 };
 
@@ -22,20 +24,31 @@ pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
         Some(name) => agent.preview_named_rollback(name).await?.parse()?,
         None => agent.preview_rollback().await?.parse()?,
     };
+    let mut document = serde_json::to_value(&preview)?;
     let requested = request_rollback(&args, &preview).await;
     match &requested {
-        Ok(Some(report)) => return report.print(args.script, serde_json::to_value(&preview)?),
-        _ if args.script.json => print_json(&WithChanged { changed: false, document: &preview })?,
-        _ => 0,
-    };
+        Ok(Some(what)) => {
+            return report_request(args.script, what).await?.print(args.script, document);
+        }
+        Ok(None) => {}
+        Err(error) => {
+            document["outcome"] = json!(RequestOutcome::Refused);
+            document["message"] = json!(error.to_string());
+        }
+    }
+    if args.script.json {
+        document["schema"] = json!(1);
+        document["changed"] = json!(false);
+        print_json(&document)?;
+    }
     requested.map(|_| 0)
 }
 
-/// Returns `None` for a dry run.
+/// Returns a sentence about the accepted request, or `None` for a dry run.
 async fn request_rollback(
     args: &RollbackArgs,
     preview: &RollbackPreview,
-) -> Result<Option<RequestReport>, CliError> {
+) -> Result<Option<String>, CliError> {
     let (Some(plan), None) = (&preview.plan, &preview.refused) else {
         let why = preview.refused.as_deref().unwrap_or_default();
         if !args.script.json && (args.name.is_none() || preview.change.is_none()) {
@@ -74,11 +87,10 @@ async fn request_rollback(
     }
     let when =
         if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
-    let what = match preview.confirmed {
+    Ok(Some(match preview.confirmed {
         Some(_) => format!("the rollback is requested, and takes its turn {when}"),
         None => "the rollback has begun".to_owned(),
-    };
-    report_request(args.script, &what).await.map(Some)
+    }))
 }
 
 /// Quarantines the update before its rollback is requested, because the next machine may be about to
