@@ -16,7 +16,7 @@ use lockkeeper_host::{
     command::{CommandError, HostCommand},
     processes::list_processes,
 };
-use lockkeeper_systemd::unit_files::can_unit_get_started;
+use lockkeeper_systemd::unit_files::{can_unit_get_started, is_unit_enabled};
 
 use super::migrate::unattended;
 
@@ -45,12 +45,8 @@ pub async fn detect_other_updaters(
 
 /// Detects the programs that update this machine's containers.
 pub(crate) fn detect_container_updaters(root: &Path) -> ContainerUpdaters {
-    let timer = PODMAN_TIMER;
-    let is_installed = ["usr/lib", "lib"]
-        .iter()
-        .any(|dir| root.join(dir).join("systemd/system").join(timer).exists());
     ContainerUpdaters {
-        podman: is_installed && can_unit_get_started(root, timer),
+        podman: is_unit_enabled(root, PODMAN_TIMER) == Some(true),
         watchtower: list_processes()
             .is_ok_and(|all| all.iter().any(|process| process.name == "watchtower")),
     }
@@ -119,4 +115,19 @@ fn has_snaps(root: &Path) -> bool {
         ["snapd_", "core", "bare_"].iter().any(|start| name.starts_with(start))
     };
     names.any(|name| name.extension().is_some_and(|end| end == "snap") && !is_base_snap(&name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn podmans_timer_is_also_found_in_etc() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(!detect_container_updaters(root.path()).podman);
+        let units = root.path().join("etc/systemd/system");
+        fs::create_dir_all(&units).unwrap();
+        fs::write(units.join(PODMAN_TIMER), "[Timer]\n").unwrap();
+        assert!(detect_container_updaters(root.path()).podman);
+    }
 }

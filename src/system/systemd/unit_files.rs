@@ -7,22 +7,23 @@ use std::{fs, path::Path};
 const UNIT_FILE_SEARCH_DIRS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
-/// Returns whether `unit` can get started on the system under `root`: it is not masked, and it is
-/// enabled if it has a `WantedBy=` line. Also returns `true` if the unit does not exist, because
-/// cron may run the job instead.
+/// Like [`is_unit_enabled`], but `true` if the unit does not exist, because cron may run the job
+/// instead.
 #[must_use]
 pub fn can_unit_get_started(root: &Path, unit: &str) -> bool {
-    let Some(text) =
-        UNIT_FILE_SEARCH_DIRS.iter().find_map(|dir| read_unit_file(&root.join(dir).join(unit)))
-    else {
-        return true;
-    };
-    if text.trim().is_empty() {
-        return false;
-    }
+    is_unit_enabled(root, unit).unwrap_or(true)
+}
+
+/// Returns whether `unit` is not masked on the system under `root`, and is enabled if it has a
+/// `WantedBy=` line. Returns `None` if the unit does not exist.
+#[must_use]
+pub fn is_unit_enabled(root: &Path, unit: &str) -> Option<bool> {
+    let text =
+        UNIT_FILE_SEARCH_DIRS.iter().find_map(|dir| read_unit_file(&root.join(dir).join(unit)))?;
     let can_be_enabled = text.lines().any(|line| line.trim_start().starts_with("WantedBy="));
-    !can_be_enabled
-        || UNIT_FILE_SEARCH_DIRS.iter().any(|dir| has_unit_wants_link(&root.join(dir), unit))
+    let is_wanted =
+        || UNIT_FILE_SEARCH_DIRS.iter().any(|dir| has_unit_wants_link(&root.join(dir), unit));
+    Some(!text.trim().is_empty() && (!can_be_enabled || is_wanted()))
 }
 
 /// Reads a unit file. Returns an empty string if the unit is masked by a symlink to /dev/null.
