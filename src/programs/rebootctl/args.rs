@@ -103,7 +103,7 @@ pub enum CliCommand {
     /// if there is nothing to do.
     Apply(ApplyArgs),
     /// Wait for the end of the last requested update, reboot or rollback, also after a reboot. Exits
-    /// with 7 after a rollback, and with 8 if the machine stays out of service.
+    /// with 7 after an automatic rollback, and with 8 if the machine stays out of service.
     Wait {
         /// Exit with 9 after this time ("30m").
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
@@ -157,7 +157,10 @@ pub enum CliCommand {
         #[command(flatten)]
         output: OutputFormat,
     },
-    /// Cancel a requested reboot or rollback that has not started.
+    /// Cancel a requested update, reboot or rollback, or a cycle that has not changed anything yet.
+    ///
+    /// A drained machine returns to service. If `rebootctl run` was killed (`command-lost`), this tells
+    /// the agent that its command has ended.
     Cancel(OutputFormat),
     /// Allow a failed or rolled-back release, plan, package or container image to be tried again,
     /// approve an update that converts data or the files of a Compose project, or confirm that an upgrade to a new distribution

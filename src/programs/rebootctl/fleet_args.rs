@@ -19,7 +19,7 @@ pub struct NodeListArgs {
     /// List only machines that have this package, with its version. Needs root or the group lockkeeper.
     #[arg(long, value_name = "NAME", conflicts_with = "long")]
     pub package: Option<String>,
-    /// List only machines on which a fix for this CVE waits to be installed. Needs root or the group
+    /// List only machines that are not fixed for this CVE, with what each lacks. Needs root or the group
     /// lockkeeper.
     #[arg(long, value_name = "ID", value_parser = FleetSearch::for_cve, conflicts_with_all = ["long", "package"])]
     pub cve: Option<FleetSearch>,

@@ -7,8 +7,8 @@ use crate::values::parse_duration_arg;
 /// Options for scripts.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct WaitArgs {
-    /// Show the progress until the cycle has ended. Exits with 7 after a rollback, and with 8 if the
-    /// machine stays out of service. After a reboot, `rebootctl wait` gives the outcome.
+    /// Show the progress until the cycle has ended. Exits with 7 after an automatic rollback, and with
+    /// 8 if the machine stays out of service. After a reboot, `rebootctl wait` gives the outcome.
     #[arg(long)]
     pub wait: bool,
     /// Like --wait, but exit with 9 after this time ("30m"). The request stands.

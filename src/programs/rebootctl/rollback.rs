@@ -9,9 +9,13 @@ use lockkeeper_core::text::{sanitize_to_one_line, shell_quote};
 
 use super::{render::format_table, request_args::WaitArgs};
 
+const WAIT_HELP: &str = "Show the progress until the rollback has ended. Exits with 0 if it has succeeded, and \
+    with 8 if the machine stays out of service. After a reboot, `rebootctl wait` gives the outcome";
+
 /// Arguments of `rollback`.
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag on the command line")]
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_args(|arg| if arg.get_id() == "wait" { arg.help(WAIT_HELP) } else { arg }))]
 pub struct RollbackArgs {
     /// The Compose project, container, unit, image or snap whose update is rolled back, or "packages".
     /// Without it: the packages, unless the last cycle has installed only images or snaps.
