@@ -302,10 +302,11 @@ fn the_administrators_settings_are_not_overridden() {
     assert_eq!(machine.settings().strategy, Strategy::Off);
 
     machine.write(DROP_IN, "# mine\n");
-    for arguments in [&[][..], &["--dry-run"]] {
+    for arguments in [&[][..], &["--dry-run"], &["--switch-over"]] {
         let (code, text) = machine.migrate(arguments);
         assert_eq!(code, 1, "{text}");
         assert!(text.contains("already exists with different content"), "{text}");
+        assert!(text.contains("move any edits of yours into"), "{text}");
     }
     assert_eq!(machine.drop_in().unwrap(), "# mine\n");
 }

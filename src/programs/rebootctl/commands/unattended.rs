@@ -135,7 +135,8 @@ fn is_migrated_config_current(file: &Path, toml: &str) -> Result<bool, CliError>
     let why = match fs::read_to_string(file) {
         Ok(text) if text == toml => return Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Ok(_) => "already exists with different content: review it, remove it, and run this again"
+        Ok(_) => "already exists with different content, so nothing was changed: move any edits of yours into a \
+            file such as 50-own.toml beside it, remove it, run this again, and reload lockkeeperd"
             .to_owned(),
         Err(error) => format!("cannot be read: {error}"),
     };
