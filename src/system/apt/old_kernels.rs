@@ -4,7 +4,7 @@
 //! (`APT::NeverAutoRemove`, `APT::VersionedKernelPackages`), manually installed kernels, and
 //! kernels that another package depends on.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use lockkeeper_core::packages::{deb_version, plan::Plan};
 use lockkeeper_host::{
@@ -16,11 +16,12 @@ use lockkeeper_packages::{durable, log::TransactionLog, plans};
 use lockkeeper_selection::old_kernels;
 
 use super::{
-    AptError, apt_get, control, hooks,
+    AptError, apt_get, hooks,
     installed::{self, DpkgPackage},
     locks, repair, repository,
     simulation::{self, Simulation},
     sources,
+    status::{read_dpkg_status_file, status_after_installation},
 };
 use crate::{kernel, kernel_history::KernelHistory};
 
@@ -49,26 +50,8 @@ pub async fn kernels_removable_after_plan(
 
 /// Returns dpkg's status file as it will be after the plan is installed.
 fn predict_dpkg_status(layout: &SystemPathLayout, plan: &Plan) -> Result<String, AptError> {
-    let path = layout.path_under_root("var/lib/dpkg/status");
-    let status = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
     let index = repository::read_staged_packages_index(layout, &plan.id)?;
-    let is_changed = |stanza: &&str| {
-        let named = (
-            control::stanza_field(stanza, "Package"),
-            control::stanza_field(stanza, "Architecture"),
-        );
-        let changed = plan.packages.iter().map(|p| (&p.name, &p.arch));
-        let mut all = changed.chain(plan.removes.iter().map(|p| (&p.name, &p.arch)));
-        all.any(|(name, arch)| (Some(name.as_str()), Some(arch.as_str())) == named)
-    };
-    let unchanged = control::stanzas(&status).filter(|stanza| !is_changed(stanza));
-    let mut text: String = unchanged.flat_map(|stanza| [stanza.trim_end(), "\n\n"]).collect();
-    for stanza in control::stanzas(&index) {
-        text.push_str("Status: install ok installed\n");
-        text.push_str(stanza.trim_end());
-        text.push_str("\n\n");
-    }
-    Ok(text)
+    Ok(status_after_installation(&read_dpkg_status_file(layout)?, &index, plan))
 }
 
 /// Returns the command that simulates `apt-get autoremove`. The default release is unset, because
@@ -201,4 +184,27 @@ async fn protected_kernel_releases(
     let newest = releases.max_by(|a, b| deb_version::compare_deb_versions(a, b)).map(str::to_owned);
     let running = running_kernel_release();
     Ok(worked.iter().cloned().chain([running]).chain(newest).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use lockkeeper_core::packages::plan::testing::sample_update_plan;
+
+    use super::*;
+
+    #[test]
+    fn the_predicted_status_survives_latin_1_and_a_change_of_architecture() {
+        let (dir, plan) = (tempfile::tempdir().unwrap(), sample_update_plan(&["a"]));
+        let layout = SystemPathLayout::for_root_dir(dir.path(), dir.path(), dir.path());
+        let (dpkg, stage) = (dir.path().join("var/lib/dpkg"), layout.plan_dir(&plan.id));
+        fs::create_dir_all(&dpkg).unwrap();
+        fs::create_dir_all(&stage).unwrap();
+        let status = b"Package: a\nArchitecture: amd64\n\nPackage: b\nDescription: \xe9\n";
+        fs::write(dpkg.join("status"), status).unwrap();
+        fs::write(stage.join("Packages"), "Package: a\nArchitecture: all\n").unwrap();
+        let predicted = predict_dpkg_status(&layout, &plan).unwrap();
+        assert!(predicted.contains("Package: b") && !predicted.contains("amd64"), "{predicted}");
+    }
 }

@@ -1,7 +1,9 @@
-//! Produces copies of dpkg's status file with holds added or removed, for apt simulations.
+//! Produces copies of dpkg's status file for apt simulations: with holds added or removed, or with a
+//! plan installed.
 
 use std::fs;
 
+use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, control};
@@ -25,7 +27,25 @@ pub fn dpkg_status_with_holds(
     Ok(change_dpkg_selections(&read_dpkg_status_file(layout)?, held))
 }
 
-fn read_dpkg_status_file(layout: &SystemPathLayout) -> Result<String, AptError> {
+/// Replaces the stanzas of the plan's packages in `status` with those in the stage's `index`.
+pub(crate) fn status_after_installation(status: &str, index: &str, plan: &Plan) -> String {
+    let new = plan.packages.iter().map(|package| (&package.name, &package.arch));
+    let changed: Vec<_> = new.chain(plan.removes.iter().map(|p| (&p.name, &p.arch))).collect();
+    let is_changed = |stanza: &&str| {
+        let name = control::stanza_field(stanza, "Package").unwrap_or_default();
+        let arch = control::stanza_field(stanza, "Architecture").unwrap_or_default();
+        // A package may change between `all` and the machine's architecture.
+        changed
+            .iter()
+            .any(|own| own.0 == name && (own.1 == arch || own.1 == "all" || arch == "all"))
+    };
+    let kept = control::stanzas(status).filter(|stanza| !is_changed(stanza));
+    let kept = kept.map(|stanza| format!("{}\n\n", stanza.trim()));
+    let added = control::stanzas(index).map(str::trim);
+    kept.chain(added.map(|stanza| format!("{stanza}\nStatus: install ok installed\n\n"))).collect()
+}
+
+pub(crate) fn read_dpkg_status_file(layout: &SystemPathLayout) -> Result<String, AptError> {
     let path = layout.path_under_root("var/lib/dpkg/status");
     let status = fs::read(&path).map_err(AptError::io("read", &path))?;
     Ok(String::from_utf8_lossy(&status).into_owned())

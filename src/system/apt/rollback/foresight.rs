@@ -29,7 +29,7 @@ pub async fn foresee_rollback_refusal(
     }
     let saved = LocalRepository::for_rollback(layout, &plan.id, rollback_plan.saved_packages());
     repository::build_local_repository_index(layout, &saved).await?;
-    let status = status_after_installation(
+    let status = status::status_after_installation(
         &status::dpkg_status_without_holds(layout)?,
         &repository::read_staged_packages_index(layout, &plan.id)?,
         plan,
@@ -44,23 +44,6 @@ pub async fn foresee_rollback_refusal(
         _lock: None,
     };
     checks::simulate_rollback(layout, &ready, &installed, &status).await
-}
-
-/// Replaces the stanzas of the plan's packages in `status` with those in the stage's `index`.
-fn status_after_installation(status: &str, index: &str, plan: &Plan) -> String {
-    let new = plan.packages.iter().map(|package| (&package.name, &package.arch));
-    let changed: Vec<_> = new.chain(plan.removes.iter().map(|p| (&p.name, &p.arch))).collect();
-    let is_changed = |stanza: &&str| {
-        let (name, arch, _) = control::stanza_name_arch_version(stanza).unwrap_or_default();
-        // A package may change between `all` and the machine's architecture.
-        changed
-            .iter()
-            .any(|own| own.0 == name && (own.1 == arch || own.1 == "all" || arch == "all"))
-    };
-    let kept = control::stanzas(status).filter(|stanza| !is_changed(stanza));
-    let kept = kept.map(|stanza| format!("{}\n\n", stanza.trim()));
-    let added = control::stanzas(index).map(str::trim);
-    kept.chain(added.map(|stanza| format!("{stanza}\nStatus: install ok installed\n\n"))).collect()
 }
 
 fn parse_stanza(stanza: &str) -> Option<DpkgPackage> {
