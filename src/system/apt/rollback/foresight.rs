@@ -3,12 +3,11 @@
 
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{TransactionRefusal, log::TransactionLog, plans};
+use lockkeeper_packages::{TransactionRefusal, plans};
 
 use super::{checks, prepared::PreparedRollback};
 use crate::{
     AptError, control,
-    exact::PackagesKeptAtNewVersion,
     installed::DpkgPackage,
     repair,
     repository::{self, LocalRepository},
@@ -28,21 +27,13 @@ pub async fn foresee_rollback_refusal(
         return Ok(None);
     }
     let saved = LocalRepository::for_rollback(layout, &plan.id, rollback_plan.saved_packages());
-    repository::build_local_repository_index(layout, &saved).await?;
+    let ready = PreparedRollback::for_simulation(layout, plan, rollback_plan, saved).await?;
     let status = status::status_after_installation(
         &status::dpkg_status_without_holds(layout)?,
         &repository::read_staged_packages_index(layout, &plan.id)?,
         plan,
     );
     let installed: Vec<DpkgPackage> = control::stanzas(&status).filter_map(parse_stanza).collect();
-    let ready = PreparedRollback {
-        plan: plan.clone(),
-        rollback_plan,
-        saved,
-        retained: PackagesKeptAtNewVersion::default(),
-        log: TransactionLog::open(layout.rollback_dir(&plan.id).join("preview.log"))?,
-        _lock: None,
-    };
     checks::simulate_rollback(layout, &ready, &installed, &status).await
 }
 

@@ -1,16 +1,18 @@
 //! The state of a prepared rollback, and queries for the work that it has left.
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan};
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     log::TransactionLog,
     rollback_plan::{RestoreMethod, RollbackPlan},
 };
 
 use crate::{
+    AptError,
     exact::PackagesKeptAtNewVersion,
     installed::{self, DpkgPackage},
     locks::DailyLock,
-    repository::LocalRepository,
+    repository::{self, LocalRepository},
 };
 
 /// A rollback that is ready to run: the saved packages are verified, and other package managers are
@@ -33,6 +35,19 @@ pub(super) struct PackageToRemove<'a> {
 }
 
 impl PreparedRollback {
+    /// Indexes the `saved` packages, and returns a rollback that is only simulated. It takes no lock.
+    pub(super) async fn for_simulation(
+        layout: &SystemPathLayout,
+        plan: &Plan,
+        rollback_plan: RollbackPlan,
+        saved: LocalRepository,
+    ) -> Result<Self, AptError> {
+        repository::build_local_repository_index(layout, &saved).await?;
+        let log = TransactionLog::open(layout.rollback_dir(&plan.id).join("preview.log"))?;
+        let retained = PackagesKeptAtNewVersion::default();
+        Ok(Self { plan: plan.clone(), rollback_plan, saved, retained, log, _lock: None })
+    }
+
     /// Returns the previous package versions that are not fully installed yet.
     pub(super) fn pending_installs(&self, installed: &[DpkgPackage]) -> Vec<&PackageChange> {
         self.saved

@@ -2,13 +2,11 @@
 
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{TransactionRefusal, log::TransactionLog, plans};
+use lockkeeper_packages::{TransactionRefusal, plans};
 
 use super::{PreparedRollback, checks, running_kernel};
 use crate::{
-    AptError,
-    exact::PackagesKeptAtNewVersion,
-    installed, repair,
+    AptError, installed, repair,
     repository::{self, LocalRepository},
 };
 
@@ -34,14 +32,9 @@ pub async fn preview_rollback(
     if let Err(error) = repository::verify_debs(&saved).await {
         return Ok(Err(TransactionRefusal::SavedUnusable(Box::new(error))));
     }
-    repository::build_local_repository_index(layout, &saved).await?;
-    let retained = PackagesKeptAtNewVersion {
-        kernel: running_kernel::find_running_kernel_packages(layout, plan, &rollback_plan).await?,
-        ..PackagesKeptAtNewVersion::default()
-    };
-    let log = TransactionLog::open(layout.rollback_dir(&plan.id).join("preview.log"))?;
-    let ready =
-        PreparedRollback { plan: plan.clone(), rollback_plan, saved, retained, log, _lock: None };
+    let mut ready = PreparedRollback::for_simulation(layout, plan, rollback_plan, saved).await?;
+    ready.retained.kernel =
+        running_kernel::find_running_kernel_packages(layout, plan, &ready.rollback_plan).await?;
     if let Some(why) = checks::find_rollback_blocker(layout, &ready).await? {
         return Ok(Err(why));
     }
