@@ -30,6 +30,7 @@ pub use self::rollback::preview_etc_changes;
 pub(super) use self::{
     rebuild::PackageRebuilder,
     rollback::FileRollback,
+    root::open_without_following_symlink,
     target::{PackagesKeptAtNewVersion, RestorePass},
     writes::WriteWatcher,
 };

@@ -261,7 +261,7 @@ pub(crate) fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>
     }
 }
 
-fn open_without_following_symlink(path: &Path) -> io::Result<File> {
+pub(crate) fn open_without_following_symlink(path: &Path) -> io::Result<File> {
     // Without NONBLOCK, a pipe in place of the file would block forever.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())

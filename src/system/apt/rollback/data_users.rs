@@ -2,16 +2,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
+    fs,
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
 
 use lockkeeper_host::{cgroup, layout::SystemPathLayout};
-use rustix::fs::{Mode, OFlags};
 
 use super::{data_directory::DataDirectory, prepared::PreparedRollback};
-use crate::{program::noninteractive_command, repository};
+use crate::{exact::open_without_following_symlink, program::noninteractive_command, repository};
 
 const DATA_PARENTS: [&str; 4] = ["/var/lib/", "/var/opt/", "/srv/", "/data/"];
 const MAX_TEXT_BYTES: u64 = 8 << 20;
@@ -149,13 +148,8 @@ pub(super) async fn read_sources(
 
 /// Reads a file that a service account may have replaced with a link, a pipe or a huge file.
 fn read_text(path: &Path) -> io::Result<String> {
-    let file = rustix::fs::open(
-        path,
-        OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?;
     let mut bytes = Vec::new();
-    File::from(file).take(MAX_TEXT_BYTES).read_to_end(&mut bytes)?;
+    open_without_following_symlink(path)?.take(MAX_TEXT_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
