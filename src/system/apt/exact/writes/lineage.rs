@@ -11,7 +11,9 @@ use std::{
 };
 
 use perf_event::{Builder, Sampler, data::Record, events::Software};
-use rustix::thread::{CpuSet, gettid, sched_getaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity};
+
+use super::notifications::own_thread;
 
 /// The size of each processor's log. A process takes about 100 bytes.
 const LOG_BYTES: usize = 128 << 10;
@@ -50,7 +52,7 @@ impl Lineage {
         Ok(Self {
             logs: processors.map(open).collect::<io::Result<_>>()?,
             own_process,
-            threads: HashMap::from([(gettid().as_raw_pid().unsigned_abs(), own_process)]),
+            threads: HashMap::from([(own_thread(), own_process)]),
             exited: BTreeSet::new(),
             gone: Vec::new(),
             systemctl: BTreeSet::new(),

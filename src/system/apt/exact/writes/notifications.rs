@@ -116,7 +116,7 @@ impl Notifications {
     }
 }
 
-fn own_thread() -> u32 {
+pub(super) fn own_thread() -> u32 {
     rustix::thread::gettid().as_raw_pid().unsigned_abs()
 }
 
