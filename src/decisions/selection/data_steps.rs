@@ -112,13 +112,17 @@ impl DataPackages {
             replaced.chain(removed).map(|(name, version)| NamedVersion::new(name, version));
         let before: Vec<NamedVersion> = before.chain(installed.iter().cloned()).collect();
         let new = plan.packages.iter().map(|package| NamedVersion::new(&package.name, &package.to));
-        let mut steps: Vec<DataStep> =
-            new.filter_map(|new| self.find_step(&new, &before)).collect();
-        steps.extend(plan.converts.iter().cloned());
-        steps.sort_by_key(|step| step.product.clone());
-        steps.dedup_by_key(|step| step.product.clone());
-        steps
+        let found = new.filter_map(|new| self.find_step(&new, &before));
+        one_for_each_product(found.chain(plan.converts.iter().cloned()).collect())
     }
+}
+
+/// Keeps the first step of each product, and sorts the steps by product.
+#[must_use]
+pub fn one_for_each_product(mut steps: Vec<DataStep>) -> Vec<DataStep> {
+    steps.sort_by_key(|step| step.product.clone());
+    steps.dedup_by_key(|step| step.product.clone());
+    steps
 }
 
 impl Product {

@@ -7,7 +7,7 @@ use lockkeeper_packages::{
     PackageError, PackageManager, ResolvedUpdates, SelectionCriteria,
     data_steps::{Approvals, load_data_packages},
 };
-use lockkeeper_selection::data_steps::{AdmittedSteps, DataStepRule};
+use lockkeeper_selection::data_steps::{AdmittedSteps, DataStepRule, one_for_each_product};
 
 use super::ages;
 
@@ -56,9 +56,6 @@ fn kept_back_steps(
 ) -> Vec<DataStep> {
     let kept = found.kept_back.iter().filter(|kept| kept.why.code == *code);
     let versions = kept.map(|kept| NamedVersion::new(&kept.name, &kept.version));
-    let mut steps: Vec<DataStep> =
-        versions.filter_map(|new| rule.known.find_step(&new, &rule.installed)).collect();
-    steps.sort_by_key(|step| step.product.clone());
-    steps.dedup_by_key(|step| step.product.clone());
-    steps
+    let steps = versions.filter_map(|new| rule.known.find_step(&new, &rule.installed));
+    one_for_each_product(steps.collect())
 }
