@@ -57,7 +57,7 @@ pub struct RollbackPackageChange {
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// The version that the update installed, or `None` if the update removed the package.
+    /// The installed version, or `None` if there is none.
     pub from: Option<String>,
     /// The version from before the update; `None` if the package is new.
     pub to: Option<String>,

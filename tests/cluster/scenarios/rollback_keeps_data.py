@@ -121,6 +121,7 @@ def data_is_not_moved_unnoticed(lab: Lab, node: Node) -> None:
     node.script("systemctl start reports")
     reason = update(lab, node, "failed")
     assert "moved the data of /var/lib/orders to /var/lib/orders-1.1" in reason, reason
+    assert "or run `rebootctl rollback`" not in reason, reason
     node.script(f"systemctl start {SHOP}; ! systemctl is-active {SHOP} reports")
     assert node.path(f"/etc/systemd/system/{SHOP}.service.d/lockkeeper-data.conf").exists(), "a reboot would start it"
     lab.repo.configuration(APP, "4.0", APP_UNIT)

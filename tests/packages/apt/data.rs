@@ -4,7 +4,9 @@ use std::fs;
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_core::packages::kept_back::KeepBackCode;
-use lockkeeper_executor::packages::{apply::verify_plan_packages, describe::describe_staged_plan};
+use lockkeeper_executor::packages::{
+    apply::verify_plan_packages, describe::describe_staged_plan, undo::preview_failed_rollback,
+};
 use lockkeeper_packages::{ExpectedPlanState, data_steps::Approvals};
 
 use super::{
@@ -85,6 +87,8 @@ async fn a_rollback_that_moves_data_aside_fails_until_the_data_is_back() {
     system.write("var/lib/shop/orders", "rows");
     let plan = stage_update(&archive, &system, &[Package::new("app", "2")]).await;
     assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
+    let preview = || preview_failed_rollback(&system.layout, &plan.id);
+    assert_eq!(preview().await.unwrap().packages[0].from.as_deref(), Some("2"));
     let sentence = "the rollback has moved the data of /var/lib/shop to /var/lib/shop-2";
     let report = roll_back(&system, &plan.id).await;
     assert!(
@@ -94,8 +98,12 @@ async fn a_rollback_that_moves_data_aside_fails_until_the_data_is_back() {
     let problems =
         || verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack);
     assert_eq!(problems().await.unwrap(), [sentence]);
+    let shown = preview().await.unwrap();
+    assert_eq!(shown.packages[0].from.as_deref(), Some("1"));
+    assert!(shown.refused.unwrap().starts_with(sentence));
     fs::rename(system.root().join("var/lib/shop-2"), system.root().join("var/lib/shop")).unwrap();
     assert_eq!(problems().await.unwrap(), [""; 0]);
+    assert_eq!(preview().await.unwrap().refused, None);
 }
 
 #[tokio::test]

@@ -236,6 +236,9 @@ fn describe_way_out_of_failure(
     let group = if halted { "is halted" } else { "is being halted" };
     let repair = match gate::failed_plan_to_roll_back(state) {
         _ if cause == FailureCause::Reboot => "reboot this machine with `systemctl reboot`",
+        Some(_) if job.converts.is_none() && job.rollback_result.is_some() => {
+            "repair this machine, try `rebootctl rollback` again if it is still needed"
+        }
         Some(_) if job.converts.is_none() => &format!("repair this machine {ROLLBACK_OFFER}"),
         _ => "repair this machine",
     };

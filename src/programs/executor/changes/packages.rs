@@ -95,7 +95,9 @@ impl Updater for Packages {
         executor: &Executor,
         change: &Change,
     ) -> Result<RollbackPreview, Error> {
-        or_dbus_package_error(undo::list_rollback_changes(&executor.context.layout, &change.id))
+        or_dbus_package_error(
+            undo::preview_failed_rollback(&executor.context.layout, &change.id).await,
+        )
     }
 
     async fn undo(

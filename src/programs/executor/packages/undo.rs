@@ -1,15 +1,17 @@
 //! The `RollBack` method: rolls back a plan whose installation or health checks failed.
 
+use std::collections::BTreeSet;
+
 use lockkeeper_api::{
     error::Error,
     executor::{RollbackReply, RollbackReport},
     rollback::RollbackPreview,
 };
-use lockkeeper_apt::exact;
+use lockkeeper_apt::{exact, rollback::service_data};
 use lockkeeper_core::{change::Change, error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
-    PackageError, data_steps,
+    PackageError, TransactionRefusal, data_steps,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 
@@ -21,6 +23,7 @@ use crate::{
     channel,
     context::{ExecutorContext, RestoreProgress},
     conversions::or_dbus_failed_error,
+    package_manager::detect_package_manager,
     reboot::{kernel_trial, stale},
     workloads::{after_rollback, failed_units},
 };
@@ -49,6 +52,29 @@ pub(crate) fn list_rollback_changes(
         reboot_expected: plan.packages_needing_reboot().into_iter().map(str::to_owned).collect(),
         ..RollbackPreview::of(&Change::from(&plan))
     })
+}
+
+/// Previews the rollback of a failed plan, of which an earlier attempt may have rolled back any part.
+pub async fn preview_failed_rollback(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<RollbackPreview, PackageError> {
+    let mut preview = list_rollback_changes(layout, id)?;
+    // A damaged package database must not prevent the rollback.
+    let Ok(manager) = detect_package_manager(layout) else { return Ok(preview) };
+    let Ok(installed) = manager.installed_sources().await else { return Ok(preview) };
+    for row in &mut preview.packages {
+        let own = installed.iter().filter(|now| now.binary.name == row.name);
+        let versions: BTreeSet<&String> = own.map(|now| &now.binary.version).collect();
+        if versions.into_iter().eq(&row.to) {
+            row.from.clone_from(&row.to);
+        }
+    }
+    if preview.packages.iter().all(|row| row.from == row.to) {
+        let displaced = service_data::find_displaced_data(layout, id).into_iter().next();
+        preview.refused = displaced.map(|why| TransactionRefusal::DataDisplaced(why).to_string());
+    }
+    Ok(preview)
 }
 
 /// Rolls back a failed plan. Errors in the related bookkeeping do not prevent the rollback.
