@@ -105,6 +105,7 @@ def kill_at(node: Node, watch: PhaseWatch, aim: str) -> str:
     assert seen, f"{node.name} never got to {aim}; it is {node.phase()}"
     if seen == "steady":
         return seen
-    pids = until(f"an agent to kill on {node.name}", lambda: node.processes(AGENT), 20, 0.0)
-    host.kill(pids[0], signal.SIGKILL)
+    # Asking systemd for the main process takes longer than the short phases, and a reboot changes it.
+    for pid in until(f"an agent to kill on {node.name}", lambda: node.processes(AGENT), 20, 0.0):
+        host.kill(pid, signal.SIGKILL)
     return node.phase()

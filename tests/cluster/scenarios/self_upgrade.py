@@ -8,6 +8,7 @@ from lab import repo
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import Kind
+from lab.wait import until
 
 PACKAGES = {"lab-tool": Kind.PLAIN}
 AGENT = "/usr/libexec/lockkeeper/lockkeeperd"
@@ -35,4 +36,4 @@ def scenario(lab: Lab) -> None:
 
 def agent(node: Node) -> int:
     """Host PID of the agent."""
-    return node.processes("lockkeeperd.service")[0]
+    return until(f"the agent of {node.name} runs", lambda: node.main_process("lockkeeperd.service"), 20)
