@@ -83,6 +83,10 @@ class Registry:
         variables = {"PATH": "/bin", "IMAGE": name, "VERSION": version} | environment
         return self.publish_image(name, version, variables, {"Entrypoint": ["/bin/stand-in"], "Cmd": ["serve"], "Healthcheck": health})
 
+    def publish_all(self, names: list[str], version: int, **environment: object) -> None:
+        for name in names:
+            self.publish(name, version, **environment)
+
     def publish_image(self, name: str, version: int, variables: dict, settings: dict, *more: Layer) -> str:
         """Like `publish`, for an image with these settings, and with `more` on top of the stand-ins' layer."""
         layers = [self._layer, *more]

@@ -14,6 +14,7 @@ from lab.stand_ins import Registry, inspect, versions
 from lab.wait import until
 
 EXIT_ROLLED_BACK = 7
+IMAGES = [image for shape in SHAPES for image in shape.images]
 PAGES = {"nextcloud": 8101, "gitlab": 8102, "immich": 8103, "traefik": 8104, "vpn": 8105}
 
 
@@ -23,16 +24,15 @@ def scenario(lab: Lab) -> None:
     node.script("systemctl mask --now podman.socket >&2")
     registry = Registry(lab.dir, twin)
     each([node, twin], registry.log_in)
-    for image in STABLE_IMAGES:
-        registry.publish(image, 1)
-    publish_all(registry, 1)
+    registry.publish_all(STABLE_IMAGES, 1)
+    registry.publish_all(IMAGES, 1)
     each([node, twin], lambda own: [shape.start(own, registry.address) for shape in SHAPES])
     config = SETTINGS.format(lock='strategy = "reboot"', verify=f'{quick(30)}fail_fast = "3s"')
     node.write(CONFIG, f'{config}\n[containers]\nupdate = ["{registry.address}/*"]\n')
     node.script("systemctl restart lockkeeperd.service")
 
     before = each([node, twin], inspect)
-    publish_all(registry, 2, STOP_DELAY=1)
+    registry.publish_all(IMAGES, 2, STOP_DELAY=1)
     each([node, twin], lambda own: apply(own, 0) if own is node else [shape.update_by_hand(own) for shape in SHAPES])
     assert_equal(node, twin)
     touched = [restarted(old, inspect(own)) for old, own in zip(before, [node, twin], strict=True)]
@@ -41,7 +41,7 @@ def scenario(lab: Lab) -> None:
     assert anonymous_volumes(before[0]) == anonymous_volumes(inspect(node)) != []
     lab.say("updated: equal to the projects that were updated by hand")
 
-    publish_all(registry, 3)
+    registry.publish_all(IMAGES, 3)
     node.look()
     node.rebootctl("apply")
     for shape in SHAPES:
@@ -75,12 +75,6 @@ def scenario(lab: Lab) -> None:
     assert_equal(node, twin)
     silent = [name for name, port in PAGES.items() if not lab.net.answers(node.address, port)]
     assert not silent, silent
-
-
-def publish_all(registry: Registry, version: int, **environment: object) -> None:
-    for shape in SHAPES:
-        for image in shape.images:
-            registry.publish(image, version, **environment)
 
 
 def apply(node: Node, exit_code: int) -> str:

@@ -11,6 +11,7 @@ from lab.node import Node
 from lab.stand_ins import Registry
 from lab.well_known_projects import PROJECTS
 
+IMAGES = [image for project in PROJECTS for image in project.images]
 MIGRATING = ("erpnext", "plausible", "zabbix", "zammad")
 
 
@@ -24,13 +25,13 @@ def compare(lab: Lab, node: Node, twin: Node, **daemon: object) -> None:
     node.script("systemctl mask --now podman.socket >&2")
     registry = Registry(lab.dir, twin)
     each([node, twin], lambda own: registry.log_in(own, **daemon))
-    publish_all(registry, 1)
+    registry.publish_all(IMAGES, 1)
     each([node, twin], lambda own: [project.start(own, registry.address) for project in PROJECTS])
     config = SETTINGS.format(lock='strategy = "reboot"', verify=f'{quick(60)}fail_fast = "10s"')
     node.write(CONFIG, f'{config}\n[containers]\nupdate = ["*"]\n')
     node.script("systemctl restart lockkeeperd.service")
     for version in (2, 3):
-        publish_all(registry, version)
+        registry.publish_all(IMAGES, version)
         for project in PROJECTS:
             project.update_by_hand(twin)
         done = node.run("rebootctl", "apply", "--wait", check=False, timeout=1200)
@@ -40,9 +41,3 @@ def compare(lab: Lab, node: Node, twin: Node, **daemon: object) -> None:
         assert set(schemas.values()) == {f"{version}\n"}, schemas
         lab.say(f"version {version}: all {len(PROJECTS)} projects equal those that were updated by hand")
         each([node, twin], lambda own: own.script("docker system prune -af >&2"))
-
-
-def publish_all(registry: Registry, version: int) -> None:
-    for project in PROJECTS:
-        for image in project.images:
-            registry.publish(image, version)
