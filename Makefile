@@ -229,7 +229,7 @@ test-arm64: needs-arm64
 lint-workflows:
 	scripts/lint-workflows
 
-## fuzz: libFuzzer tries every parser that reads what comes over a network, FUZZ_SECONDS each
+## fuzz: libFuzzer tries the parsers of network input and of other untrusted input, FUZZ_SECONDS each
 FUZZ_SECONDS ?= 60
 fuzz: needs-build
 	scripts/fuzz $(FUZZ_SECONDS)

@@ -137,3 +137,13 @@ fn container_parsers_survive_mutated_input() {
 fn baseline_parsers_survive_mutated_input() {
     run_fuzz_target("baseline", 20_000);
 }
+
+#[test]
+fn fuzz_write_journals() {
+    run_fuzz_target("journal", 5_000);
+}
+
+#[test]
+fn fuzz_fanotify_events() {
+    run_fuzz_target("fanotify", 5_000);
+}

@@ -1,4 +1,4 @@
-//! The fuzz targets: each feeds arbitrary bytes to one of lockkeeper's parsers for network input,
+//! The fuzz targets: each feeds arbitrary bytes to one of lockkeeper's parsers for untrusted input,
 //! and checks invariants on the input that it accepts.
 //!
 //! `make fuzz` runs them under libFuzzer; `tests/standalone/fuzzing.rs` runs them on the seeds and
@@ -8,6 +8,7 @@ use std::{cell::OnceCell, collections::BTreeMap, fs, path::Path, time::Duration}
 
 use jiff::Timestamp;
 use lockkeeper_agent::alerts;
+use lockkeeper_apt::exact::writes::{Writer, Writes, parse_events};
 use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_core::{health::Evidence, lock::semaphore::is_valid_lock_group_name};
 use lockkeeper_fleet::{
@@ -355,6 +356,49 @@ pub fn template(data: &[u8]) {
     }
 }
 
+/// Fuzzes the journal of writes. A rollback reverts the transaction's paths, so a path may count as
+/// one only if a complete line says so, no other program has written it, and no line is damaged.
+pub fn journal(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (parsed, damaged) = (Writes::parse(&text), Writes::parse(&format!("{text}\0\n")));
+    let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+    let intact = lines.filter(|line| !line.contains(char::is_control));
+    let records: Vec<(&str, &str)> = intact.filter_map(|line| line.split_once(' ')).collect();
+    for path in text.split([' ', '\n']).filter(|word| word.starts_with('/')) {
+        let is_named = |kind: &str| {
+            records.iter().any(|&(word, named)| {
+                let is_below = path.strip_prefix(named).is_some_and(|rest| rest.starts_with('/'));
+                let is_tree = word.strip_suffix("-tree") == Some(kind) && !named.is_empty();
+                (named == path && (word == kind || is_tree)) || (is_tree && is_below)
+            })
+        };
+        let writer = parsed.writer_of(path);
+        assert!(writer != Writer::Transaction || is_named("own"), "{path}");
+        // A rollback keeps the existing accounts in this file, whoever has changed them.
+        if path != "/etc/shadow" {
+            assert!(writer == Writer::Other || !is_named("other"), "{path}");
+            assert!(matches!(damaged.writer_of(path), Writer::Other | Writer::Unknown), "{path}");
+        }
+    }
+}
+
+/// Fuzzes fanotify's events, in which any user may choose the names. An event must not depend on the
+/// bytes that follow it.
+pub fn fanotify(data: &[u8]) {
+    let parse = |bytes: &[u8]| {
+        let mut events = Vec::new();
+        let are_all = parse_events(bytes, &mut events).is_some();
+        (events, are_all)
+    };
+    let (events, are_all) = parse(data);
+    assert!(events.iter().all(|event| event.directory.len() >= 16 && !event.name.contains(&0)));
+    assert!(events.starts_with(&parse(&data[..data.len() / 2]).0));
+    if are_all && let Some((_, cut)) = data.split_last() {
+        assert!(!parse(cut).1, "an incomplete event was accepted");
+        assert_eq!(parse(&data.repeat(2)).0[events.len()..], events[..]);
+    }
+}
+
 /// Fuzzes signature verification by editing one document of a signed channel. The client must
 /// reject the document unless its signed content is unchanged.
 ///
@@ -443,7 +487,7 @@ fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
 pub type FuzzTarget = fn(&[u8]);
 
 /// All fuzz targets, with their names.
-pub const ALL: [(&str, FuzzTarget); 14] = [
+pub const ALL: [(&str, FuzzTarget); 16] = [
     ("baseline", baseline),
     ("containers", containers),
     ("listing", listing),
@@ -458,4 +502,6 @@ pub const ALL: [(&str, FuzzTarget); 14] = [
     ("upstream", upstream),
     ("template", template),
     ("metadata", metadata),
+    ("journal", journal),
+    ("fanotify", fanotify),
 ];

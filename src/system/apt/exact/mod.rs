@@ -24,7 +24,7 @@ mod scope;
 mod shared_files;
 pub(super) mod staging;
 mod target;
-mod writes;
+pub mod writes;
 
 pub use self::rollback::preview_etc_changes;
 pub(super) use self::{

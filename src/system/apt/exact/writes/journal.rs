@@ -19,7 +19,7 @@ const MAX_OTHER_PATHS: usize = 100_000;
 
 /// The program that has written, created or deleted a path, or changed its owner or mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Writer {
+pub enum Writer {
     /// Only the transaction.
     Transaction,
     /// Another program, and perhaps the transaction too.
@@ -73,7 +73,7 @@ impl Record {
 
 /// The content of a journal.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Writes {
+pub struct Writes {
     own: BTreeSet<String>,
     own_trees: BTreeSet<String>,
     other: BTreeSet<String>,
@@ -86,14 +86,15 @@ pub(crate) struct Writes {
 
 impl Writes {
     /// Reads the journal of a transaction that no longer runs. Without one, all writes are unknown.
-    pub fn load(path: &Path) -> Self {
+    pub(crate) fn load(path: &Path) -> Self {
         let text = fs::read(path).unwrap_or_default();
         let mut writes = Self::parse(&String::from_utf8_lossy(&text));
         writes.has_gap |= writes.is_open || text.is_empty();
         writes
     }
 
-    fn parse(text: &str) -> Self {
+    #[must_use]
+    pub fn parse(text: &str) -> Self {
         let mut writes = Self::default();
         for line in text.split_inclusive('\n') {
             writes.apply(Record::from_line(line));
@@ -118,6 +119,7 @@ impl Writes {
         true
     }
 
+    #[must_use]
     pub fn writer_of(&self, path: &str) -> Writer {
         let is_in = |paths: &BTreeSet<String>, trees: &BTreeSet<String>| {
             paths.contains(path)

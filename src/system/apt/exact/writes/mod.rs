@@ -21,11 +21,14 @@ use std::{
     time::Duration,
 };
 
-pub(super) use self::journal::{Writer, Writes};
 use self::{
     journal::{Journal, Record},
     lineage::Lineage,
     notifications::{Notification, Notifications},
+};
+pub use self::{
+    journal::{Writer, Writes},
+    notifications::{Event, parse_events},
 };
 use super::{
     limits::LeftAlone,

@@ -121,12 +121,12 @@ pub(super) fn own_thread() -> u32 {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Event {
+pub struct Event {
     mask: MaskFlags,
     thread: u32,
     /// The id of the file system, and the file handle.
-    directory: Vec<u8>,
-    name: Vec<u8>,
+    pub directory: Vec<u8>,
+    pub name: Vec<u8>,
 }
 
 /// Appends the queued events, and returns whether these are all.
@@ -144,7 +144,7 @@ fn read_events(group: &Fanotify, events: &mut Vec<Event>) -> bool {
 
 /// Parses `fanotify_event_metadata` structures, each followed by a `fanotify_event_info_fid`. Returns
 /// `None` at an event without a name, such as the one for a full queue.
-fn parse_events(mut bytes: &[u8], events: &mut Vec<Event>) -> Option<()> {
+pub fn parse_events(mut bytes: &[u8], events: &mut Vec<Event>) -> Option<()> {
     let number =
         |bytes: &[u8], at: usize| Some(u32::from_ne_bytes(*bytes.get(at..)?.first_chunk()?));
     while !bytes.is_empty() {
