@@ -95,10 +95,16 @@ pub fn is_short_id(word: &str) -> bool {
     word.len() == SHORT_IMAGE_ID_LEN && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// Strips the `sha256:` prefix, which Podman includes in some responses and omits in others.
+#[must_use]
+pub fn strip_digest_prefix(id: &str) -> &str {
+    id.strip_prefix("sha256:").unwrap_or(id)
+}
+
 /// Abbreviates an image id the way Docker and Podman display it.
 #[must_use]
 pub fn short_image_id(id: &str) -> &str {
-    let digits = id.strip_prefix("sha256:").unwrap_or(id);
+    let digits = strip_digest_prefix(id);
     digits.get(..SHORT_IMAGE_ID_LEN).unwrap_or(digits)
 }
 

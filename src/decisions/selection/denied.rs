@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::{
-    image_name::{is_same_image_reference, short_image_id},
+    image_name::{is_same_image_reference, short_image_id, strip_digest_prefix},
     packages::{
         kernel_name::kernel_release_from_package_name,
         plan::{DataStep, PlanId},
@@ -214,9 +214,8 @@ impl DeniedUpdates {
 }
 
 fn denied_image_matches_name(image: &DeniedContainerImage, name: &str) -> bool {
-    let digits = |id| str::strip_prefix(id, "sha256:").unwrap_or(id);
-    let by_id =
-        digits(name).len() >= MIN_IMAGE_ID_PREFIX && digits(&image.id).starts_with(digits(name));
+    let (given, id) = (strip_digest_prefix(name), strip_digest_prefix(&image.id));
+    let by_id = given.len() >= MIN_IMAGE_ID_PREFIX && id.starts_with(given);
     is_same_image_reference(&image.reference, name) || by_id
 }
 

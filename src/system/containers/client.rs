@@ -21,7 +21,10 @@ use bollard::{
 };
 use futures_util::StreamExt as _;
 use jiff::Timestamp;
-use lockkeeper_core::{error::format_error_chain, image_name::is_short_id};
+use lockkeeper_core::{
+    error::format_error_chain,
+    image_name::{is_short_id, strip_digest_prefix},
+};
 use lockkeeper_systemd::restore_policies;
 use lockkeeper_workloads::{
     container::PullRule,
@@ -331,7 +334,7 @@ fn container_from_response(
         pull_rule: PullRule::default(),
         bind_sources: binds.filter_map(|mount| mount.source).map(PathBuf::from).collect(),
         pid: state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default(),
-        image_id: strip_digest_prefix(&response.image.unwrap_or_default()),
+        image_id: strip_digest_prefix(&response.image.unwrap_or_default()).to_owned(),
         shares_with: prerequisite_containers(&host),
         missing_namespace_owner: None,
         ports: published_ports(&host),
@@ -404,11 +407,6 @@ fn health_check_timing(check: Option<&HealthConfig>) -> (Duration, Duration) {
 /// Strips the slash that engines put in front of container names.
 fn strip_leading_slash(name: &str) -> String {
     name.trim_start_matches('/').to_owned()
-}
-
-/// Strips the `sha256:` prefix, which Podman includes in some responses and omits in others.
-pub(super) fn strip_digest_prefix(id: &str) -> String {
-    id.strip_prefix("sha256:").unwrap_or(id).to_owned()
 }
 
 /// Returns the containers that must exist before this container starts, because it shares their

@@ -8,7 +8,9 @@ use bollard::{
 };
 use futures_util::StreamExt as _;
 use lockkeeper_core::{
-    error::format_error_chain, image_name::TaggedImageReference, packages::version::NamedVersion,
+    error::format_error_chain,
+    image_name::{TaggedImageReference, strip_digest_prefix},
+    packages::version::NamedVersion,
 };
 use lockkeeper_host::trust::resolve_trusted_program;
 use lockkeeper_systemd::scripts::{self, ScriptSpec};
@@ -16,7 +18,7 @@ use lockkeeper_workloads::{container::ContainerEngine, container_images::newer_t
 use tokio::time::timeout;
 use zbus::Connection;
 
-use super::{EngineClient, client::strip_digest_prefix, error::ContainerError, login::own_home};
+use super::{EngineClient, error::ContainerError, login::own_home};
 
 /// The unit in which `docker pull` runs. It outlives a cancelled call unless it is stopped.
 pub const PULL_UNIT: &str = "lockkeeper-pull.service";
@@ -48,7 +50,7 @@ impl EngineClient {
     ) -> Result<Option<LocalContainerImage>, ContainerError> {
         match self.api.inspect_image(reference).await {
             Ok(image) => Ok(image.id.map(|id| LocalContainerImage {
-                id: strip_digest_prefix(&id),
+                id: strip_digest_prefix(&id).to_owned(),
                 digests: image.repo_digests.unwrap_or_default(),
                 is_tagged: image.repo_tags.iter().flatten().any(|name| !name.contains(['@', '<'])),
                 platform: Platform {
