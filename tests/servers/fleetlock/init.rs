@@ -243,6 +243,7 @@ fn messages_are_added_once_and_bad_ones_change_nothing() {
             })
     };
     assert!(add(&["root\nBcc: other"], None).unwrap_err().contains("is not a mail address"));
+    assert!(add(&["ops@"], None).unwrap_err().contains("is not a mail address"));
     assert!(add(&[], Some("ftp://secret")).unwrap_err().contains("not one HTTP"));
     assert_eq!(add(&["root"], None), Ok((1, true)));
     assert_eq!(add(&["root"], Some("https://example.com/secret")), Ok((2, true)));

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use lockkeeper_config::hub::parse_hub_settings;
+use lockkeeper_fleet::messages::mail::is_well_formed_mail_address;
 use serde_json::json;
 use url::Url;
 
@@ -35,6 +36,9 @@ pub fn add_message_settings(
     gid: u32,
 ) -> Result<(), InitError> {
     let MessageOptions { mail, webhook, webhook_format } = options;
+    if let Some(text) = mail.iter().find(|text| !is_well_formed_mail_address(text)) {
+        return Err(InitError::Refused(format!("{text:?} is not a mail address")));
+    }
     let (url, url_file) =
         (webhook.as_deref().map(read_webhook_url).transpose()?, config.with_file_name("webhook"));
     let lines = [
