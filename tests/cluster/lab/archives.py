@@ -16,9 +16,9 @@ def sources(suite: str) -> list[str]:
 
 
 def download(suite: str, package: str, folder: Path) -> Path:
-    """Downloads the newest version of a package into `folder`."""
+    """Downloads a package into `folder`: its newest version, or that of `NAME=VERSION`."""
     command(SCRIPTS / "archive-apt", suite, "apt-get", "-q", "download", package, cwd=folder, timeout=TIMEOUT)
-    [deb] = folder.glob(f"{package}_*.deb")
+    [deb] = folder.glob(f"{package.partition('=')[0]}_*.deb")
     return deb
 
 
