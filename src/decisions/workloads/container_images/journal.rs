@@ -73,6 +73,9 @@ pub struct PulledImage {
     /// The last change to this image was a rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rolled_back: bool,
+    /// Why the last attempt to pull the reference again has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// A container image that was unhealthy on this machine and is not used again.
@@ -148,10 +151,12 @@ impl ContainerUpdateJournal {
         self.started.as_ref().filter(|_| self.cycle == Some(record))
     }
 
-    /// Records a pull by the check that began at `now`, in place of the reference's last one.
-    pub fn record_pull(&mut self, pulled: PulledImage, now: Timestamp) {
+    /// Records a pull by the check that began at `now`, in place of the reference's last one. Returns
+    /// whether its image is an update that was not known yet.
+    pub fn record_pull(&mut self, pulled: PulledImage, now: Timestamp) -> bool {
         let last = self.last_pull(pulled.engine, &pulled.reference);
         let last = last.filter(|last| last.id == pulled.id);
+        let is_news = last.is_none() && pulled.id != pulled.previous_id;
         let (seen, is_rolled_back) =
             last.map_or((None, false), |last| (last.seen, last.is_rolled_back));
         let seen = Some((seen.map_or(now, |(first, _)| first.min(now)), now));
@@ -160,6 +165,13 @@ impl ContainerUpdateJournal {
         }
         self.pulled.retain(|last| !last.is_of(pulled.engine, &pulled.reference));
         self.pulled.push(PulledImage { seen, is_rolled_back, ..pulled });
+        is_news
+    }
+
+    pub fn record_failed_pull(&mut self, engine: ContainerEngine, reference: &str, why: &str) {
+        if let Some(last) = self.pulled.iter_mut().find(|last| last.is_of(engine, reference)) {
+            last.failure = Some(why.to_owned());
+        }
     }
 
     /// Returns the digest by which the whole fleet knows the image `id`: that of its platform's manifest.

@@ -367,7 +367,10 @@ impl GroupPlan {
                 }
             },
         };
-        (true, text)
+        match facts.pulled.as_ref().and_then(|last| last.failure.as_ref()) {
+            Some(why) => (false, format!("{text}; the last pull has failed: {why}")),
+            None => (true, text),
+        }
     }
 
     /// Returns what the agent learns of the group, unless the administrator wants it left alone.

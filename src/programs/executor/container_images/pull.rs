@@ -157,10 +157,11 @@ async fn pull_images_of_engine(
         let target = PullTarget { context: survey.context, client, reference, tag, digest };
         let newest =
             target.pull(began).await.unwrap_or_else(|error| Err(format_error_chain(&error)));
-        if newest.as_ref().is_err_and(|why| is_rate_limit(why)) {
-            let registry = tag.registry_and_path().0.to_owned();
+        if let Err(why) = &newest {
+            let limited = is_rate_limit(why).then(|| tag.registry_and_path().0.to_owned());
             edit_image_journal(survey.context, |journal| {
-                journal.rate_limited.insert(registry, clock::wall_clock_now())
+                journal.record_failed_pull(client.engine(), reference, why);
+                journal.rate_limited.extend(limited.zip(Some(clock::wall_clock_now())));
             })?;
         }
         if newest.is_ok() || rule == Some(PullRule::Always) {
@@ -222,27 +223,18 @@ impl PullTarget<'_> {
         for image in [&new, &local] {
             note_manifest(context, client, tag, image).await?;
         }
-        let (engine, reference) = (client.engine(), (*reference).to_owned());
-        let is_news = edit_image_journal(context, |journal| {
-            let is_news = id != local.id
-                && journal.last_pull(engine, &reference).is_none_or(|last| last.id != id);
-            let (id, digest, previous_id) = (id.clone(), digest.clone(), local.id);
-            journal.record_pull(
-                PulledImage {
-                    engine,
-                    reference,
-                    id,
-                    previous_id,
-                    digest,
-                    seen: None,
-                    is_rolled_back: false,
-                },
-                began,
-            );
-            is_news
-        })?;
-        if is_news {
-            info!("{} ({engine}): pulled newer image {id}", self.reference);
+        let pulled = PulledImage {
+            engine: client.engine(),
+            reference: (*reference).to_owned(),
+            id: id.clone(),
+            previous_id: local.id,
+            digest: digest.clone(),
+            seen: None,
+            is_rolled_back: false,
+            failure: None,
+        };
+        if edit_image_journal(context, |journal| journal.record_pull(pulled, began))? {
+            info!("{reference} ({}): pulled newer image {id}", client.engine());
         }
         Ok(Ok(id))
     }

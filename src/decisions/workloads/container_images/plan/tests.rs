@@ -38,6 +38,7 @@ impl Machine {
                 digest: None,
                 seen: Some((at(0), at(0))),
                 is_rolled_back: false,
+                failure: None,
             };
             let tagged = Some("old".to_owned());
             (image.clone(), ReferenceFacts { tagged, excluded: None, pulled: Some(pulled) })
@@ -137,6 +138,22 @@ fn a_project_waits_for_an_image_that_could_not_be_pulled() {
     }
 
     machine.expect(&["Compose project shop: app:1"]);
+}
+
+#[test]
+fn an_image_is_not_kept_up_to_date_while_its_pulls_fail() {
+    let mut machine = Machine::new(&shop()[..1]);
+    let (plans, mut facts) = (machine.plans(), machine.reference("app:1").clone());
+    let pulled = facts.pulled.clone().unwrap();
+    for fails in [true, false] {
+        machine.journal.record_pull(pulled.clone(), at(1));
+        if fails {
+            machine.journal.record_failed_pull(pulled.engine, "app:1", "unauthorized");
+        }
+        facts.pulled = machine.journal.last_pull(pulled.engine, "app:1").cloned();
+        let (updated, text) = plans[0].describe_upkeep(&machine.containers[0], &facts);
+        assert_eq!((updated, text.ends_with("failed: unauthorized")), (!fails, fails), "{text}");
+    }
 }
 
 #[test]
