@@ -91,8 +91,8 @@ impl ChangeRules {
             let age = self.min_age.as_ref().map(|age| age.knowing(&offered.item, offered.found));
             self.keep_back_reason(&offered.item, age.as_ref(), step)
         };
-        let (mut admission, mut ordinary, mut steps) =
-            (Admission::default(), Vec::new(), Vec::new());
+        let mut admission = Admission { name: name.clone(), ..Admission::default() };
+        let (mut ordinary, mut steps) = (Vec::new(), Vec::new());
         for offered in items {
             match self.data_steps.known.find_step_within(&name, &offered) {
                 Some(step) => steps.push((offered, step)),

@@ -111,19 +111,15 @@ impl ChangeItem {
         })
     }
 
-    /// Returns `None` for an item that is removed.
+    /// Returns `None` for an item that is removed. Projects share images, so an image's row names its `change`.
     #[must_use]
-    pub fn kept_back(&self, why: &KeepBackReason) -> Option<KeptBackPackage> {
-        let ([installed, version], name, arch) =
-            (self.shown_versions(), self.name.clone(), self.arch().to_owned());
-        Some(KeptBackPackage {
-            name,
-            arch,
-            installed,
-            version: version?,
-            why: why.clone(),
-            security: false,
-        })
+    pub fn kept_back(&self, change: &str, why: &KeepBackReason) -> Option<KeptBackPackage> {
+        let ([installed, version], mut why) = (self.shown_versions(), why.clone());
+        if is_sha256(&self.new) {
+            why.text = why.text.after(format!("{change}: "));
+        }
+        let (name, arch) = (self.name.clone(), self.arch().to_owned());
+        Some(KeptBackPackage { name, arch, installed, version: version?, why, security: false })
     }
 }
 
@@ -231,7 +227,7 @@ impl Change {
     /// Lists every new version as kept back for the reason `why`.
     #[must_use]
     pub fn kept_back(&self, why: &KeepBackReason) -> Vec<KeptBackPackage> {
-        self.items.iter().filter_map(|item| item.kept_back(why)).collect()
+        self.items.iter().filter_map(|item| item.kept_back(&self.name, why)).collect()
     }
 }
 

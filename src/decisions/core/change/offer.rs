@@ -29,6 +29,8 @@ pub struct OfferedItem {
 /// The part of an [`Offer`] that may be installed now, and the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Admission {
+    /// The [`Offer::name`].
+    pub name: String,
     pub ready: Option<Change>,
     pub kept_back: Vec<(ChangeItem, KeepBackReason)>,
     /// The data steps that wait only for an approval.

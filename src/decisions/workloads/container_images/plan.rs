@@ -257,7 +257,7 @@ impl PlanFacts<'_> {
             })
         };
         let reference = group.references().into_iter().find(is_behind)?;
-        let text = format!("{reference} of the same {} has to be pulled first", ready.name);
+        let text = format!("{reference} of the same project has to be pulled first");
         Some(KeepBackReason::new(KeepBackCode::Refused, text))
     }
 }
@@ -380,8 +380,7 @@ impl GroupPlan {
             if *is_intended {
                 return None;
             }
-            let text = format!("{}: {why}", self.group.name());
-            self.admission.refuse(&KeepBackReason::new(KeepBackCode::Refused, text));
+            self.admission.refuse(&KeepBackReason::new(KeepBackCode::Refused, why.as_str()));
         }
         Some(self.admission)
     }

@@ -110,8 +110,10 @@ pub(super) fn note_search(
     found: &mut FoundChanges,
 ) -> Result<(), WorkloadError> {
     found.ready = admissions.iter().filter_map(|admission| admission.ready.clone()).collect();
-    let kept_back = admissions.iter().flat_map(|admission| &admission.kept_back);
-    found.kept_back = kept_back.filter_map(|(item, why)| item.kept_back(why)).collect();
+    for Admission { name, kept_back, .. } in admissions {
+        let rows = kept_back.iter().filter_map(|(item, why)| item.kept_back(name, why));
+        found.kept_back.extend(rows);
+    }
 
     for undone in admissions.iter().filter_map(|admission| admission.undone.as_ref()) {
         tracing::info!("{} was undone by hand, and is not installed again", undone.summary());

@@ -204,10 +204,8 @@ impl<'a> UserImages<'a> {
         let admit = |(offer, refusal): (Offer, Option<String>)| {
             let mut admission = rules.admit(with_user(self.user, offer));
             if let Some(why) = refusal {
-                admission.refuse(&KeepBackReason::new(
-                    KeepBackCode::Refused,
-                    prefix_with_user(self.user, &why),
-                ));
+                let why = sanitize_user_text(&why);
+                admission.refuse(&KeepBackReason::new(KeepBackCode::Refused, why));
             }
             admission
         };

@@ -157,3 +157,18 @@ fn a_project_takes_its_ordinary_images_together_and_then_each_data_step_alone() 
     );
     assert!(second.ready.unwrap().converts.unwrap().contains("from 7.4.1 to 8.0.2"));
 }
+
+#[test]
+fn only_the_row_of_a_container_image_names_its_project() {
+    for kind in ChangeKind::ALL {
+        let new = change(kind, 8);
+        let admission = aged(&[&new], 0).admit(Offer::from(new.clone()));
+        let (item, why) = &admission.kept_back[0];
+
+        let row = item.kept_back(&admission.name, why).unwrap();
+
+        let start = if kind == ChangeKind::ContainerImages { "Compose project shop: " } else { "" };
+        assert_eq!(row.why.text.to_string(), format!("{start}{}", why.text), "{kind:?}");
+        assert_eq!(new.kept_back(why), [row], "{kind:?}");
+    }
+}

@@ -132,7 +132,7 @@ fn an_image_that_waits_is_left_out_only_while_its_tag_stays() {
 fn a_project_waits_for_an_image_that_could_not_be_pulled() {
     let mut machine = Machine::new(&shop());
     machine.reference("app:1").pulled.as_mut().unwrap().seen = Some((at(9), at(9)));
-    machine.expect(&["db:1 of the same Compose project shop has to be pulled first"]);
+    machine.expect(&["db:1 of the same project has to be pulled first"]);
     for reference in ["db:1", "migrate:1"] {
         machine.reference(reference).pulled.as_mut().unwrap().seen = Some((at(0), at(9)));
     }
