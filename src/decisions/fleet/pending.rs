@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
+    cycle::{
+        gate,
+        state::State,
+        verdict::{Verdict, VerdictCode},
+    },
     packages::{
         kept_back::KeptBackPackage,
         kernel_name::release_of_kernel_part,
@@ -201,9 +205,10 @@ impl PendingUpdates {
         self.0.iter().map(with_day).collect()
     }
 
-    /// Reports an installed security update whose old code still runs.
+    /// Reports an installed security update whose old code still runs, unless a pending reboot says so.
     #[must_use]
-    pub fn incomplete_fix_verdict(&self, old_code: &OldCode) -> Option<Verdict> {
+    pub fn incomplete_fix_verdict(&self, state: &State) -> Option<Verdict> {
+        let old_code = gate::old_code_beside_reboot(state);
         let mut fixes =
             self.updates().into_iter().filter(|u| u.security && u.installed_on.is_some());
         let (name, why) = fixes.find_map(|update| old_code.get_key_value(&update.name))?;

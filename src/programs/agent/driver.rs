@@ -430,7 +430,8 @@ impl Agent {
             .as_ref()
             .filter(|_| is_idle)
             .and_then(|outage| outage.verdict(now.wall));
-        let incomplete_fix = self.history.incomplete_fix_verdict().filter(|_| is_idle);
+        let incomplete_fix =
+            self.history.pending().incomplete_fix_verdict(&self.state).filter(|_| is_idle);
         let mut snapshot = AgentSnapshot::new(
             &self.state,
             &self.policy,

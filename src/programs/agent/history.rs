@@ -8,7 +8,7 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::{gate, state::State, verdict::Verdict},
+    cycle::{gate, state::State},
     error::format_error_chain,
     packages::{kept_back::KeptBackPackage, old_code::OldCode, plan::Plan},
 };
@@ -79,10 +79,6 @@ impl UpdateHistory {
 
     pub(super) fn pending(&self) -> &PendingUpdates {
         &self.stored.pending
-    }
-
-    pub(super) fn incomplete_fix_verdict(&self) -> Option<Verdict> {
-        self.stored.pending.incomplete_fix_verdict(self.old_code.as_ref()?)
     }
 
     pub(super) fn documents(&self) -> &DocumentRefs {

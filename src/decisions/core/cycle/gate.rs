@@ -13,11 +13,13 @@ use crate::{
     change::Change,
     health::Evidence,
     packages::{
+        kernel_name::is_kernel_package,
         named::NamedPackages,
         old_code::{self, OldCode},
         plan::{Plan, PlanId},
     },
     reason::Reason,
+    reboot::reason::RebootReason,
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
@@ -225,6 +227,20 @@ pub fn packages_with_old_code(state: &State) -> Option<OldCode> {
         old_code::of_reboot_reasons(pending_reboot_reasons(state).map_or(&[], Vec::as_slice));
     found.extend(state.old_code.clone()?);
     Some(found)
+}
+
+/// Returns the packages with old code that no reason for the pending reboot accounts for.
+#[must_use]
+pub fn old_code_beside_reboot(state: &State) -> OldCode {
+    let mut found = state.old_code.clone().unwrap_or_default();
+    for reason in pending_reboot_reasons(state).into_iter().flatten() {
+        found.retain(|package, why| match RebootReason::parse(reason) {
+            RebootReason::Package(name) if name == package.as_str() => false,
+            RebootReason::Service(unit) => why.split(' ').next() != Some(unit),
+            other => !(other.is_about_kernel() && is_kernel_package(package)),
+        });
+    }
+    found
 }
 
 /// Returns whether the machine has failed, and its next step is to go back by itself.

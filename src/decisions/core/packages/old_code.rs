@@ -13,7 +13,7 @@ use crate::{
     reboot::{reason::RebootReason, stale::StaleProcess},
 };
 
-/// For each binary package, a clause that says what still runs its old code.
+/// For each binary package, a clause that says what still runs its old code. A unit is its first word.
 pub type OldCode = BTreeMap<String, String>;
 
 /// Logins end by themselves, and the administrator's own must not keep a fix from being complete.

@@ -9,6 +9,7 @@ use lockkeeper_core::{
         state::{CycleOutcome, CycleStartDelay, FailureCause, Phase, State},
         verdict::{Verdict, VerdictCode},
     },
+    health::Evidence,
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
         plan::{Plan, testing::sample_package_change},
@@ -78,6 +79,37 @@ fn a_security_update_keeps_its_age_until_its_old_code_is_gone() {
     pending.record_check(Some(&plan_with_sudo("4", "Debian")), &[], wall(NOON + 4 * HOUR));
     pending.record_check(Some(&plan_with_sudo("5", "Debian-Security")), &[], wall(NOON + 5 * HOUR));
     assert_eq!(since(&pending), Some(wall(NOON + 5 * HOUR)));
+}
+
+#[test]
+fn an_incomplete_fix_does_not_repeat_the_reason_for_a_pending_reboot() {
+    let (kernel, new_kernel) = ("linux-image-amd64", "kernel 6.2 is installed, 6.1 runs");
+    let (old_kernel, db) = ("kernel 6.1 still runs", "db.service still uses its old files");
+    // The package, its old code, the reason for a reboot, whether that was tried, and whether the fix is told.
+    for (package, why, reason, has_rebooted, is_told) in [
+        (kernel, old_kernel, new_kernel, false, false),
+        (kernel, old_kernel, "linux-base asks for a reboot", false, false),
+        (kernel, old_kernel, "dbus asks for a reboot", false, true),
+        (kernel, old_kernel, new_kernel, true, true),
+        ("libc6", db, "libc6 asks for a reboot", false, false),
+        ("libc6", db, "db.service still uses files that were replaced", false, false),
+        ("libc6", db, "dbus.service still uses files that were replaced", false, true),
+        ("libc6", db, new_kernel, false, true),
+    ] {
+        let mut fix = sample_package_change(package, "amd64", Some("1"), "2");
+        fix.origin = "Debian-Security".into();
+        let mut pending = PendingUpdates::default();
+        pending.record_check(Plan::new(vec![fix]).as_ref(), &[], wall(NOON));
+        pending.mark_installed(package, "amd64", "2", wall(NOON));
+        let mut state = staged_state(now(NOON, 0));
+        state.old_code = Some([(package.to_owned(), why.to_owned())].into());
+        state.reboot_needed = Evidence::Yes { reasons: vec![reason.to_owned()] };
+        state.rebooted_for = has_rebooted.then(|| reason.to_owned()).into_iter().collect();
+
+        let verdict = pending.incomplete_fix_verdict(&state);
+
+        assert_eq!(verdict.is_some(), is_told, "{package}: {reason}");
+    }
 }
 
 /// Runs a cycle through the named phases, a minute each, from `hours` after noon. The recorder is
