@@ -4,9 +4,8 @@ use super::{EffectiveValue, layers::SHIPPED_DEFAULTS_PATH, settings::Strategy};
 
 /// Keys that work only when the agent manages the lock itself, each with the reason that is shown
 /// for strategy `fleet-lock`.
-const KEYS_IGNORED_WITH_FLEET_LOCK: [(&str, &str); 7] = [
+const KEYS_IGNORED_WITH_FLEET_LOCK: [(&str, &str); 6] = [
     ("lock.settle", "the server decides that (`settle` in hub.toml)"),
-    ("lock.expected", LOCK_SERVER_DECIDES_HINT),
     ("lock.on_overdue", LOCK_SERVER_DECIDES_HINT),
     ("lock.max_quarantined", LOCK_SERVER_DECIDES_HINT),
     ("fleet.forget_after", NEEDS_ETCD_HINT),

@@ -272,7 +272,7 @@ fn timestamp_without_utc_offset_is_rejected() {
 
 #[test]
 fn check_warns_about_keys_that_the_strategy_ignores() {
-    let rest = "lock.settle = \"10m\"\nfleet_lock.url = \"http://localhost:3333\"\n";
+    let rest = "lock.settle = \"10m\"\nlock.expected = \"2h\"\nfleet_lock.url = \"http://localhost:3333\"\n";
     for (strategy, expected) in
         [("fleet-lock", &["lock.settle"][..]), ("reboot", &["fleet_lock.url"]), ("off", &[])]
     {
