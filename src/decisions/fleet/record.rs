@@ -316,7 +316,7 @@ pub struct NodeTimings {
     /// The time until the next report, for a machine without a heartbeat in etcd. A hub chooses it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub report: Option<u32>,
-    /// The setting `fleet.forget_after`; 0 for never.
+    /// The setting `fleet.forget_after`; 0 for never. A hub removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forget: Option<u32>,
 }

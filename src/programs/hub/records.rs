@@ -67,7 +67,8 @@ impl FleetLockRequestHandler {
             if report.documents.ids().count() > DOCUMENTS_PER_REQUEST {
                 return bad(format!("a record may refer to {DOCUMENTS_PER_REQUEST} documents"));
             }
-            // The hub, not the client, decides the settle time of its clients' groups.
+            // The hub, not the client, decides the settle time and when a record is forgotten.
+            report.timings.forget = None;
             report.timings.settle = u32::try_from(self.policy.settle.as_secs()).unwrap_or(u32::MAX);
             response.next_report =
                 report.timings.report.map(|_| self.reports.schedule_next(Instant::now()));

@@ -1,16 +1,22 @@
-//! Tests how a hub reads its clients' records from etcd: in pages, and with a cache.
+//! Tests what a hub keeps of its clients' records, and how it reads them from etcd: in pages, and
+//! with a cache.
 
 use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
 use etcd_client::Client;
 use jiff::Timestamp;
-use lockkeeper_fleet::record::RelayedRecord;
+use lockkeeper_fleet::record::{NodeTimings, NodeUpdateStatus, RelayedRecord};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
-use support::etcd::Cluster;
+use support::{
+    etcd::Cluster,
+    hub::{NO_DELAY_POLICY, client, serve},
+};
 use tokio::runtime::Builder;
+
+use super::halt::database;
 
 /// They fill three pages.
 const MACHINES: usize = 520;
@@ -56,4 +62,19 @@ async fn a_reading_is_of_one_moment_and_shared_and_the_next_parses_only_what_has
     let second = store.read_fleet().await.unwrap().machines;
     assert_eq!((second.len(), second["519"].record.name.as_str()), (MACHINES - 1, "new"));
     assert!(Arc::ptr_eq(&first["300"], &second["300"].record));
+}
+
+/// The alarm before a silent machine is forgotten follows the time in its record.
+#[tokio::test]
+async fn a_hub_ignores_the_time_after_which_a_client_wants_to_be_forgotten() {
+    let (_dir, store) = database();
+    let url = serve(store.clone(), NO_DELAY_POLICY).await;
+    let timings = NodeTimings { expected: 7200, forget: Some(0), ..NodeTimings::default() };
+    let report = NodeUpdateStatus { timings, ..NodeUpdateStatus::default() };
+    let record = NodeRecord { report: Some(Box::new(report)), ..NodeRecord::default() };
+    client(&url).publish_node_record("a", &record).await.unwrap();
+
+    let fleet = store.read_fleet().await.unwrap();
+    let stored = fleet.machines["a"].report().unwrap().timings;
+    assert_eq!((stored.expected, stored.forget), (7200, None));
 }
