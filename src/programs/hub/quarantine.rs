@@ -57,13 +57,13 @@ impl FleetLockRequestHandler {
                 self.author(caller, &*entry.by).await?.sign_entry(entry);
             }
             QuarantineChange::Lift(lift) => {
-                if !stored
-                    .selected_by(&lift.name)
-                    .iter()
-                    .all(|entry| caller.may_lift(entry.node.as_ref()))
-                {
-                    let action = "lift a quarantine that is not this machine's own failure";
-                    return Err(HubResponse::forbidden(needs_administrator_message(action)));
+                let selected = stored.selected_by(&lift.name);
+                if !selected.iter().all(|entry| caller.may_lift(entry.node.as_ref())) {
+                    let name = lockkeeper_core::text::shell_operand(&lift.name);
+                    return Err(HubResponse::forbidden(needs_administrator_message(&format!(
+                        "lift a quarantine that is not this machine's own failure; `allow` works \
+                            after that. Use `rebootctl quarantine lift {name}`"
+                    ))));
                 }
                 if let Some(why) = self.losses.reason_not_to_lift().await? {
                     return Err(refusal(why));

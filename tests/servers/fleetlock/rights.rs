@@ -292,6 +292,25 @@ async fn a_strict_hub_decides_who_has_done_something() {
 }
 
 #[tokio::test]
+async fn a_refused_lift_names_the_command_after_which_it_succeeds() {
+    let (dir, store) = database();
+    let hub = HubSettings { strict: true, ..settings(dir.path(), [Some(JOIN), Some(ADMIN), None]) };
+    let url = serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
+    let client = |token: &str| SlotStore::FleetLock(client_with_token(&url, dir.path(), token));
+    let (own, admin) = (client(&machine_token(JOIN, "own")), client(ADMIN));
+    let (versions, at) = ([NamedVersion::new("nginx", "2")], Timestamp::UNIX_EPOCH);
+    let entry = QuarantineEntry::new(versions, None, ("root", "it breaks the shop"), at);
+    own.change_quarantine(&QuarantineChange::Add(entry)).await.unwrap();
+
+    let lift = QuarantineChange::Lift(Lift::new("nginx", ("root", "rebootctl allow"), at));
+    let refused = own.change_quarantine(&lift).await.unwrap_err().to_string();
+    assert!(refused.contains("Use `rebootctl quarantine lift nginx`"), "{refused}");
+    assert!(refused.ends_with("`lockkeeper-hub init --admin` prints on the hub"), "{refused}");
+    admin.change_quarantine(&lift).await.unwrap();
+    assert!(own.change_quarantine(&lift).await.unwrap().unwrap().entries.is_empty());
+}
+
+#[tokio::test]
 async fn a_joined_agent_uses_the_lock_and_refusals_say_what_to_do() {
     let (dir, store) = database();
     let hub = settings(dir.path(), [Some(JOIN), Some(ADMIN), None]);
