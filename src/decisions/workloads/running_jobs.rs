@@ -13,6 +13,9 @@ use super::{
     unit::{MAX_WAIT_FOR_JOB, SystemdUnit, Units},
 };
 
+/// Each attempt of a job gets the full wait, so only this many of them are waited for.
+const MAX_AWAITED_ATTEMPTS: u32 = 3;
+
 /// A running Compose command that is changing containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ComposeDeploymentProcess {
@@ -37,7 +40,9 @@ pub fn describe_jobs_delaying_update(
         })
     };
     let unit = |unit: &SystemdUnit| match unit.since {
-        Some(since) if unit.is_running_oneshot() || unit.is_timers_job() => job(&unit.name, since),
+        Some(since) if unit.is_running_oneshot() || unit.is_timers_job() => {
+            job(&unit.name, since).filter(|_| unit.restarts < MAX_AWAITED_ATTEMPTS)
+        }
         _ => Some(unit.describe_state()),
     };
     let is_busy = |unit: &SystemdUnit| {
@@ -133,6 +138,21 @@ mod tests {
             }]);
             let delays = describe_jobs_delaying_update(&units, &[], now);
             assert_eq!(delays.len(), usize::from(is_job), "{units:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_that_keeps_restarting_stops_delaying_the_update() {
+        let now = Timestamp::UNIX_EPOCH;
+        for (restarts, waits) in [(0, true), (2, true), (3, false)] {
+            let units = units_by_name(&[SystemdUnit {
+                triggered_by: to_strings(&["backup.timer"]),
+                since: Some(now),
+                restarts,
+                ..running_service("backup.service")
+            }]);
+            let delays = describe_jobs_delaying_update(&units, &[], now);
+            assert_eq!(delays.len(), usize::from(waits), "{restarts}");
         }
     }
 
