@@ -424,6 +424,8 @@ interface! {
     /// Returns the running work, including jobs and deployments, that taking the node down now
     /// would interrupt. One sentence each.
     fn running_jobs as "AtWork"() -> Json<Vec<String>>;
+    /// Returns a sentence for each required health check whose files show that it cannot be run.
+    fn unrunnable_checks() -> Json<Vec<String>>;
     /// Confirms that the node is healthy with `plan` (which may be empty), and deletes the staged
     /// files and the workload record.
     fn confirm_update as "Confirm"(plan: &str);

@@ -348,8 +348,8 @@ verdict_codes! {
     /// The machine could not be drained. It released its slot before anything was changed. It tries
     /// again [less and less often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
     DrainFailed = "drain-failed", Stuck, "drain failed";
-    /// lockkeeper could not record what is running, or a [check](health.md) cannot be run. The
-    /// machine released its slot before anything was changed. It tries again [less and less
+    /// lockkeeper could not record what is running, or a [check](health.md) cannot be run.
+    /// Nothing was changed. If the machine was drained, it tries again [less and less
     /// often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
     RecordFailed = "record-failed", Stuck, "record failed";
     /// A [hook](hooks.md) has failed, or could not be run; the text names it. Nothing was changed.

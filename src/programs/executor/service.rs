@@ -56,7 +56,9 @@ use super::{
     quarantine,
     reboot::{heartbeat, kernel_trial, request, soft, stale},
     review, update_check,
-    workloads::{config_test, late_failures, outlook, record, record_file, restore, verify},
+    workloads::{
+        checks, config_test, late_failures, outlook, record, record_file, restore, verify,
+    },
 };
 use crate::{
     changes,
@@ -467,6 +469,10 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn running_jobs(&self) -> Result<Json<Vec<String>>, Error> {
         json_reply(&verify::busy_workloads(&self.context).await?)
+    }
+
+    async fn unrunnable_checks(&self) -> Result<Json<Vec<String>>, Error> {
+        json_reply(&checks::find_unrunnable_checks(&self.context.config_root))
     }
 
     async fn confirm_update(&self, plan: &str) -> Result<(), Error> {

@@ -77,6 +77,11 @@ impl TestMachine {
 
     /// Calls the executor's `Verify` method and returns the failures that it reports.
     async fn verify_failures(&self) -> Vec<String> {
+        self.failing_and_unrunnable().await.0
+    }
+
+    /// Returns the failures that `Verify` reports, and the reply to `UnrunnableChecks`.
+    async fn failing_and_unrunnable(&self) -> (Vec<String>, Vec<String>) {
         let connection = self.bus.connect().await;
         let state = tempfile::tempdir().unwrap();
         let systemd = Systemd::new(connection.clone());
@@ -105,11 +110,28 @@ impl TestMachine {
             .await
             .unwrap()
             .unwrap();
+        let unrunnable =
+            timeout(STEP_TIMEOUT, executor.unrunnable_checks()).await.unwrap().unwrap();
         serving.abort();
         let report: HealthReport = response.parse().unwrap();
         let prefix = format!("{}/", self.root.path().display());
-        report.failing.into_iter().map(|text| text.replace(&prefix, "/")).collect()
+        let failing = report.failing.into_iter().map(|text| text.replace(&prefix, "/")).collect();
+        (failing, unrunnable.parse().unwrap())
     }
+}
+
+#[tokio::test]
+async fn a_missing_or_unexecutable_program_is_found_without_running_the_checks() {
+    let machine = TestMachine::new().await;
+    machine.write_script("etc/lockkeeper/health.d/10-fails", "exit 1");
+    machine.write("etc/lockkeeper/health.d/20-plain", 0o644, "#!/bin/sh\n");
+    machine.write("etc/greenboot/check/wanted.d/30-optional.sh", 0o666, "exit 0");
+    let probe = "[[probe]]\nname = \"none\"\ncommand = [\"/usr/local/bin/none\"]\n";
+    machine.write("etc/lockkeeper/lockkeeper.toml", 0o644, probe);
+    let (_, unrunnable) = machine.failing_and_unrunnable().await;
+    let names: Vec<&str> =
+        unrunnable.iter().map(|text| text.split_once(" cannot be run").unwrap().0).collect();
+    assert_eq!(names, ["check 20-plain", "probe none"]);
 }
 
 #[tokio::test]

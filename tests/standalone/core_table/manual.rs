@@ -2,6 +2,7 @@
 
 use lockkeeper_core::{
     cycle::{
+        blocker::{BlockerProbeResult, CycleBlockerKind},
         command::{Command, RunCommandCallerId, RunCommandEvent, RunCommandProgress},
         event::{AdminRequest, EffectOutcome, Event},
         explain::explain_agent_state,
@@ -101,6 +102,25 @@ fn only_the_caller_runs_and_ends_its_command_and_nothing_is_installed() {
         ("restoring", RunCommandProgress::Ending)
     );
     assert_eq!(state.phase.job_holding_slot().unwrap().plan, None);
+}
+
+#[test]
+fn a_check_that_cannot_be_run_ends_the_command_before_the_drain() {
+    let reasons = vec!["check 10-disk.sh cannot be run".to_owned()];
+    let probed = EffectOutcome::Probed {
+        inhibitors: Evidence::No,
+        quorum: Evidence::No,
+        blockers: vec![BlockerProbeResult::new(
+            CycleBlockerKind::Checks,
+            Evidence::Yes { reasons },
+        )],
+    };
+    let state = complete_effect(&advance_to_phase("probing"), probed);
+    assert_eq!(
+        (state.phase.name(), state.run_command_progress(&own_caller()), state.aborted_cycles),
+        ("steady", RunCommandProgress::Over, 1)
+    );
+    assert_eq!(state.hold_off.unwrap().why.code, "record-failed");
 }
 
 #[test]

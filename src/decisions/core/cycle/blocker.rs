@@ -52,6 +52,8 @@ pub enum CycleBlockerKind {
     Group,
     /// Another machine is the first to try a version.
     FirstTrial,
+    /// A required health check cannot be run, so recording would fail after the drain.
+    Checks,
 }
 
 impl CycleBlockerKind {
@@ -72,6 +74,7 @@ impl CycleBlockerKind {
             Self::Kernel => boot_refusal_verdict(text),
             Self::Group => Verdict::new(VerdictCode::GroupDegraded, text),
             Self::FirstTrial => Verdict::new(VerdictCode::FirstTrial, text),
+            Self::Checks => Verdict::new(VerdictCode::RecordFailed, text),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
             Self::Power => Verdict::new(VerdictCode::OnBattery, format!("on battery: {text}")),
@@ -102,6 +105,7 @@ impl CycleBlockerKind {
             Self::ConfigTest => "whether all services could start again",
             Self::Kernel => "whether the next kernel can boot",
             Self::Group | Self::FirstTrial => "what the other machines are doing",
+            Self::Checks => "whether the health checks can be run",
             Self::Clock => "whether the clock is synchronised",
             Self::Trial => "whether an image is being tried manually",
             Self::Power => "whether the machine runs on battery",
@@ -189,6 +193,8 @@ pub fn ensure_job_not_blocked(job: &Job, blockers: &[BlockerProbeResult]) -> Res
         }
         CycleBlockerKind::PackagesBroken => job.plan.is_none() || job.at_boot,
         CycleBlockerKind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
+        // A recovery keeps the record from before the failure.
+        CycleBlockerKind::Checks => job.recovers_from.is_none(),
         _ => true,
     };
     blockers.iter().filter(applies_to_job).try_for_each(|blocker| match &blocker.evidence {

@@ -4,6 +4,7 @@
 use std::{path::Path, time::Duration};
 
 use lockkeeper_api::{
+    Json,
     error::is_unknown_method,
     executor::{ExecutorProxy, RebootReport},
 };
@@ -43,7 +44,7 @@ use crate::{
     alerts,
     executor_calls::{
         ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, none_if_unknown_method,
-        parse_executor_response, query_with_timeout, quick_query,
+        query_with_timeout, quick_query,
     },
     quarantine::STORE_TIMEOUT,
     rollback,
@@ -166,10 +167,8 @@ async fn find_blockers(
             )]
         }
     });
-    blockers.push(BlockerProbeResult::new(
-        CycleBlockerKind::Work,
-        find_work_blocking_disruption(context).await,
-    ));
+    let executor = context.executor_proxy().await?;
+    blockers.push(query_blocker(CycleBlockerKind::Work, executor.running_jobs()).await);
     let uptime = clock::time_since_boot();
     // Maintenance windows and freezes need a synchronised clock.
     let is_scheduled = !settings.windows.is_empty() || !settings.freezes.is_empty();
@@ -182,6 +181,7 @@ async fn find_blockers(
     if let Some(job) = job {
         blockers.push(check_executor_refusal(context, job).await);
     }
+    blockers.push(query_blocker(CycleBlockerKind::Checks, executor.unrunnable_checks()).await);
     blockers.extend(of_fleet);
     let is_unblocked =
         job.is_none_or(|job| blocker::ensure_job_not_blocked(job, &blockers).is_ok());
@@ -265,22 +265,18 @@ async fn find_config_test_refusal(
         .filter(|why| config_test::is_config_test_refusal(why)))
 }
 
-/// Asks the executor for running work that a disruption would interrupt. An executor from before an
-/// upgrade may lack the method, which counts as no work.
-async fn find_work_blocking_disruption(context: &EffectContext) -> Evidence {
-    let query = async {
-        let call = context.executor_proxy().await?.running_jobs().await;
-        if call.as_ref().is_err_and(is_unknown_method) {
-            return Ok(Vec::new());
-        }
-        parse_executor_response(&call.map_err(ExecutorCallError::Reply)?)
+/// Makes a blocker of the reasons that the executor returns for `call`. An executor from before an
+/// upgrade may lack the method, which counts as no reasons.
+async fn query_blocker(
+    kind: CycleBlockerKind,
+    call: impl Future<Output = zbus::Result<Json<Vec<String>>>>,
+) -> BlockerProbeResult {
+    let evidence = match none_if_unknown_method(quick_query(call).await) {
+        Ok(Some(reasons)) if !reasons.is_empty() => Evidence::Yes { reasons },
+        Ok(_) => Evidence::No,
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     };
-    match tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, query).await {
-        Ok(Ok(reasons)) if reasons.is_empty() => Evidence::No,
-        Ok(Ok(reasons)) => Evidence::Yes { reasons },
-        Ok(Err(error)) => Evidence::Unknown { why: format_error_chain(&error) },
-        Err(_) => Evidence::Unknown { why: "no answer".to_owned() },
-    }
+    BlockerProbeResult::new(kind, evidence)
 }
 
 /// Evaluates the conditions configured in `[blockers]`.

@@ -10,7 +10,7 @@ use lockkeeper_workloads::check::{HealthCheckOutcome, HealthCheckResult};
 /// A configured health check, ready to run.
 pub(crate) enum HealthCheck {
     Program(HealthCheckProgram),
-    /// An HTTP, TCP or command probe from the configuration.
+    /// An HTTP or TCP probe from the configuration.
     Probe(HealthProbe),
     /// Checks whether `boot-complete.target` is reached.
     BootComplete,

@@ -49,10 +49,9 @@ pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCh
 pub(super) async fn run_probes(context: &ExecutorContext) -> Option<Vec<HealthCheckResult>> {
     let _guard = context.health_check_lock.lock().await;
     let settings = lockkeeper_config::load_config(&context.config_root).ok()?.settings;
-    Some(
-        run_few_at_a_time(context, settings.probes.into_iter().map(HealthCheck::Probe).collect())
-            .await,
-    )
+    let probes =
+        settings.probes.into_iter().map(|probe| check_of_probe(&context.config_root, probe));
+    Some(run_few_at_a_time(context, probes.collect()).await)
 }
 
 /// The caller holds `health_check_lock`.
@@ -84,6 +83,22 @@ pub(crate) async fn currently_failing_health_checks(context: &ExecutorContext) -
     text.collect()
 }
 
+/// Returns the messages of the required checks whose files show that they cannot be run.
+pub(crate) fn find_unrunnable_checks(root: &Path) -> Vec<String> {
+    let describe = |check: HealthCheck| match check {
+        HealthCheck::Program(HealthCheckProgram {
+            name, required: true, argv: Err(why), ..
+        }) => Some(format!("{name} cannot be run: {why}")),
+        HealthCheck::Unrunnable(HealthCheckResult {
+            required: true,
+            outcome: HealthCheckOutcome::CannotRun(text),
+            ..
+        }) => Some(text),
+        _ => None,
+    };
+    collect_health_checks(root).into_iter().filter_map(describe).collect()
+}
+
 /// Collects all health checks that are configured under `root`.
 fn collect_health_checks(root: &Path) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
@@ -110,7 +125,7 @@ fn collect_health_checks(root: &Path) -> Vec<HealthCheck> {
     if settings.verify.foreign_checks {
         checks.extend(foreign_checks::find_third_party_health_checks(root, timeout));
     }
-    checks.extend(settings.probes.into_iter().map(HealthCheck::Probe));
+    checks.extend(settings.probes.into_iter().map(|probe| check_of_probe(root, probe)));
     if settings.verify.boot_complete == BootCompletePolicy::Require {
         checks.push(HealthCheck::BootComplete);
     }
@@ -132,7 +147,13 @@ async fn run_one_health_check(
         }
         HealthCheck::Probe(probe) => {
             let name = format!("probe {}", probe.name);
-            let answer = run_health_probe(context, &name, &probe, left).await;
+            let answer = network_probe::run_network_probe(
+                context,
+                &name,
+                &probe.name,
+                left.min(probe.timeout),
+            )
+            .await;
             HealthCheckResult { name, required: true, outcome: answer }
         }
     }
@@ -178,36 +199,16 @@ async fn run_health_check_program(
     }
 }
 
-async fn run_health_probe(
-    context: &ExecutorContext,
-    name: &str,
-    probe: &HealthProbe,
-    left: Duration,
-) -> HealthCheckOutcome {
-    let limit = left.min(probe.timeout);
-    match &probe.target {
-        ProbeTarget::Command(argv) => run_command_probe(context, name, probe, argv, limit).await,
-        ProbeTarget::Http { .. } | ProbeTarget::Tcp(_) => {
-            network_probe::run_network_probe(context, name, &probe.name, limit).await
-        }
-    }
-}
-
-async fn run_command_probe(
-    context: &ExecutorContext,
-    name: &str,
-    probe: &HealthProbe,
-    argv: &[String],
-    limit: Duration,
-) -> HealthCheckOutcome {
+fn check_of_probe(root: &Path, probe: HealthProbe) -> HealthCheck {
+    let ProbeTarget::Command(argv) = &probe.target else { return HealthCheck::Probe(probe) };
     let program = argv.first().map_or("", String::as_str);
-    let path = trust::resolve_trusted_program(&context.config_root, Path::new(program));
+    let path = trust::resolve_trusted_program(root, Path::new(program));
     let argv = path.map_err(Into::into).map(|path| {
         let path = path.to_string_lossy().into_owned();
         std::iter::once(path).chain(argv.iter().skip(1).cloned()).collect()
     });
+    let name = format!("probe {}", probe.name);
     let unit = format!("lockkeeper-probe-{}.service", probe.name);
-    let program =
-        HealthCheckProgram { name: name.to_owned(), required: true, unit, argv, timeout: limit };
-    run_health_check_program(context, &program, limit).await
+    let timeout = probe.timeout;
+    HealthCheck::Program(HealthCheckProgram { name, required: true, unit, argv, timeout })
 }

@@ -96,6 +96,11 @@ impl StateMachine<'_> {
                 self.enter_phase(Phase::Queued { job });
             }
             Err(why) => {
+                // Only a person can end this, so requests end as after an aborted cycle.
+                if why.known_code() == Some(VerdictCode::RecordFailed) {
+                    self.state.command = None;
+                    self.state.aborted_cycles = self.state.aborted_cycles.max(1);
+                }
                 self.delay_next_cycle(BLOCKER_REPROBE_DELAY, why);
                 self.enter_phase(Phase::Steady);
             }
