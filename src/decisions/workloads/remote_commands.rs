@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::text;
+use lockkeeper_core::{health::StartingWorkload, text};
 use serde::{Deserialize, Serialize};
 
 /// Shorter commands, such as those of monitoring, are not waited for.
@@ -37,6 +37,15 @@ pub struct Callers {
     /// A sentence for each timer's job that the reboot of the running cycle waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<String>,
+}
+
+impl Callers {
+    /// Returns whether `starting` waits for the cycle, and the machine can be healthy without it.
+    #[must_use]
+    pub fn excuses(&self, starting: &StartingWorkload) -> bool {
+        let name = starting.text.split(' ').next().unwrap_or_default();
+        !starting.required && self.waiting_units.contains(name)
+    }
 }
 
 impl Process {
@@ -133,6 +142,22 @@ mod tests {
         let now = Timestamp::from_second(age_secs).unwrap();
         let found = find_callers(&processes.collect::<Vec<_>>(), Duration::from_secs(900), now);
         (found.remote_commands.len(), found.waiting_units.len())
+    }
+
+    #[test]
+    fn a_unit_that_waits_for_the_cycle_is_awaited_only_if_it_is_required() {
+        let waiting_units = ["patch.service".to_owned()].into();
+        let callers = Callers { waiting_units, ..Callers::default() };
+        for (name, required, is_excused) in [
+            ("patch.service", false, true),
+            ("patch.service", true, false),
+            ("db.service", false, false),
+            ("alice: patch.service", false, false),
+        ] {
+            let text = format!("{name} is activating (start)");
+            let starting = StartingWorkload { text, since: None, required };
+            assert_eq!(callers.excuses(&starting), is_excused, "{starting:?}");
+        }
     }
 
     #[test]

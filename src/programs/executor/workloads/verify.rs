@@ -100,6 +100,10 @@ async fn verify_system_and_user_workloads(
 ) -> Result<WorkloadHealth, WorkloadError> {
     let mut all = verify_recorded_workloads(context, record).await?;
     users::verify_all_users_workloads(context, record, &mut all).await?;
+    if !all.awaited.is_empty() {
+        let callers = find_callers(Duration::ZERO).unwrap_or_default();
+        all.awaited.retain(|starting| !callers.excuses(starting));
+    }
     Ok(all)
 }
 
