@@ -12,7 +12,7 @@ use crate::{
     late_failures::describe_failure,
     restart_loop::is_in_restart_loop,
     stop_reason::{WorkloadEvent, WorkloadEventKind},
-    unit::SystemdUnit,
+    unit::{MAX_WAIT_FOR_JOB, SystemdUnit},
 };
 
 pub const SERVICE_MEMORY_SCHEMA: u32 = 1;
@@ -127,18 +127,19 @@ pub fn condition_of_unit(
     events: &[WorkloadEvent],
     now: Timestamp,
 ) -> Option<Condition> {
-    let is_trigger_of_job =
-        |name: &String| matches!(name.rsplit('.').next(), Some("timer" | "path"));
-    if unit.kind() != "service"
-        || unit.triggered_by.iter().any(is_trigger_of_job)
-        || !unit.is_required()
-    {
+    let has_path = unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("path"));
+    let is_job = has_path || (unit.has_timer() && unit.restart != "always");
+    if unit.kind() != "service" || is_job || !unit.is_required() {
         return None;
     }
     if let Some(why) = describe_failure(unit, events, (Timestamp::MIN, now)) {
         Some(Condition::Failed(why))
     } else if unit.has_load_error() && unit.active == "inactive" {
         Some(Condition::Failed(unit.describe_load_error()))
+    } else if unit.has_timer() {
+        // Some jobs have `Restart=always` too, so it is expected only once it has outlasted a job.
+        let is_old = unit.since.is_some_and(|since| now.duration_since(since) >= MAX_WAIT_FOR_JOB);
+        (unit.sub == "running" && is_old).then_some(Condition::Working)
     } else if unit.is_awaiting_restart() {
         // A worker may exit by design, and be started again.
         let text = format!("{} has crashed, and waits for its restart", unit.name);
@@ -281,6 +282,30 @@ mod tests {
             (job, '-'),
         ] {
             assert_eq!(letter(condition_of_unit(&unit, &[], NOW).as_ref()), expected, "{unit:?}");
+        }
+    }
+
+    #[test]
+    fn a_daemon_with_a_timer_can_fail_once_it_has_outlasted_a_job() {
+        for (restart, hours, counts) in
+            [("always", 2, true), ("always", 1, false), ("on-failure", 9, false)]
+        {
+            let running = SystemdUnit {
+                triggered_by: vec!["web.timer".to_owned()],
+                wanted_by: Vec::new(),
+                restart: restart.to_owned(),
+                since: Some(NOW),
+                ..running_service("web.service")
+            };
+            let now = Timestamp::from_second(hours * 3600).unwrap();
+            let restarted = SystemdUnit { since: Some(now), ..running.clone() };
+            let failed = SystemdUnit { active: "failed".to_owned(), ..restarted.clone() };
+            let (mut memory, mut faults) = (ServiceMemory::default(), Vec::new());
+            for unit in [running, restarted, failed] {
+                let found = condition_of_unit(&unit, &[], now).map(|found| (unit.name, found));
+                faults = memory.update(&found.into_iter().collect(), now);
+            }
+            assert_eq!(faults.len(), usize::from(counts), "{restart} for {hours} h");
         }
     }
 

@@ -175,7 +175,7 @@ impl SystemdUnit {
             && self.is_required()
     }
 
-    fn has_timer(&self) -> bool {
+    pub(crate) fn has_timer(&self) -> bool {
         self.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
     }
 
