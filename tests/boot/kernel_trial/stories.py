@@ -124,7 +124,7 @@ def quarantined_after_installation(guest: Guest) -> None:
     guest.run("rebootctl reboot --now")
     guest.wait_until("the reboot is refused", lambda: "it panics elsewhere" in steps.explain(guest).get("kernel-not-ready", ""), pause=10)
     assert not guest.boots() and steps.read_pin(guest) == [f"lockkeeper_keep={guest.old.release}"], steps.read_pin(guest)
-    guest.start_reboot(f"rebootctl quarantine lift {guest.new.package} && rebootctl check")
+    guest.start_reboot(f"rebootctl quarantine lift {guest.new.package}")
     steps.expect_boot(guest, 1, guest.new, is_trial=True)
 
 
