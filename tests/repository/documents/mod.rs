@@ -80,6 +80,22 @@ fn documented_rebootctl_commands_parse() {
 }
 
 #[test]
+fn every_documented_alarm_has_an_alert_rule() {
+    let read = |path: &str| fs::read_to_string(repo_root().join(path)).unwrap();
+    let rules = read("units/usr/share/lockkeeper/monitoring/alerts.yml");
+    let selector = Regex::new(r#"kind=~?"([^"]+)""#).unwrap();
+    let kinds = selector.captures_iter(&rules).map(|found| found.get(1).unwrap().as_str());
+    let matched: BTreeSet<&str> = kinds.flat_map(|list| list.split('|')).collect();
+    // A row of the table with something in its third column, "alarm".
+    let alarm = Regex::new(r"(?m)^\| `([a-z-]+)[^|]*\| (?:critical|warning) \| \w").unwrap();
+    let page = read("docs/problems.md");
+    let alarms: BTreeSet<&str> =
+        alarm.captures_iter(&page).map(|row| row.get(1).unwrap().as_str()).collect();
+    assert!(alarms.len() >= 9, "only {alarms:?} were found");
+    assert!(alarms.is_subset(&matched), "no rule matches {:?}", &alarms - &matched);
+}
+
+#[test]
 fn configuration_examples_are_valid() {
     let (mut seen, mut problems) = (BTreeSet::new(), Vec::new());
     let dir = tempfile::tempdir().unwrap();

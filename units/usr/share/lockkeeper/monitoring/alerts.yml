@@ -25,6 +25,15 @@ groups:
           summary: "A machine is not back from its update."
           description: "{{ $labels.name }} has been out of service for longer than expected."
 
+      - alert: LockkeeperFailedLater
+        expr: max(lockkeeper_problem_machines{kind="failed-later"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A service or container has failed after its update."
+          description: "rebootctl nodes names the machines, and says what helps."
+
       - alert: LockkeeperGroupHalted
         expr: >-
           max by (group) (lockkeeper_problem_machines{kind="halted",alarm="true"}
