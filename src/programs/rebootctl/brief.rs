@@ -6,7 +6,7 @@ use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     text::{counted_with_verb, format_time_ago, sanitize_and_truncate_line},
 };
-use lockkeeper_fleet::{describe::count_packages, incidents::Incident};
+use lockkeeper_fleet::{describe::count_packages, incidents::Incident, problems::Severity};
 
 /// A reason is cut to this length, because other users may have written it into the lock.
 const MAX_REASON_BYTES: usize = 200;
@@ -35,8 +35,10 @@ pub fn login_message(
         );
         (format!("{}{reason}", incident.headline), format!(". {}", incident.step))
     };
-    let (dormant, open): (Vec<_>, Vec<_>) =
+    let (mut dormant, open): (Vec<_>, Vec<_>) =
         incidents.iter().partition(|incident| incident.is_dormant());
+    // An entry can stay in the quarantine long after this machine has stopped waiting for it.
+    dormant.retain(|incident| incident.entry.is_none() || incident.severity() > Severity::Info);
     let (under_way, pending) = match status {
         Some((doc, SERVICE_STATUS_IN_SERVICE)) => {
             (None, [pending_reboot(doc, now), waiting_security_updates(doc)])

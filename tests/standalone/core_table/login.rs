@@ -6,6 +6,8 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     lock::semaphore::GroupHalt,
+    packages::version::NamedVersion,
+    quarantine::QuarantineEntry,
 };
 use lockkeeper_fleet::incidents::find_incidents;
 use lockkeeper_rebootctl::{brief::login_message, own_machine::OwnMachine};
@@ -82,6 +84,22 @@ fn an_incomplete_security_fix_is_told_beside_any_verdict() {
     }
     let message = message_after(|own| own.status.also.push(fix));
     assert_eq!(message, "lockkeeper: db.service runs the old code\n");
+}
+
+#[test]
+fn a_failed_version_is_told_only_while_the_machine_skips_it() {
+    for (is_skipped, start) in [(true, "web 2 failed on web-1"), (false, "a reboot is pending")] {
+        let message = message_after(|own| {
+            let versions = [NamedVersion::new("web", "2")];
+            let entry = QuarantineEntry::new(versions, None, ("web-1", "web is down"), wall(NOON));
+            let status = own.record.report.as_mut().unwrap().quarantine.get_or_insert_default();
+            status.waiting.extend(is_skipped.then(|| entry.id.clone()));
+            let node = Some(own.status.node.clone());
+            own.quarantine.entries.push(QuarantineEntry { node, ..entry });
+            own.status.reboot_needed = vec!["libc6".to_owned()];
+        });
+        assert!(message.starts_with(&format!("lockkeeper: {start}")), "{message}");
+    }
 }
 
 #[test]
