@@ -97,6 +97,8 @@ impl OrderProgress {
     /// Takes the success from each machine that is left with an older version than another of its
     /// release, as with a mirror that lags. Returns their ids.
     fn mark_lagging_machines(&mut self, fleet: &Fleet) -> Vec<String> {
+        // Backports have their own fixes. The numbers tell no series: 15.9 may be the fix of 15.8.
+        let is_backport = |version: &str| version.contains("~bpo");
         // Machines in other groups may have followed an earlier order.
         let earlier = fleet.machines.values().filter_map(|machine| {
             let report = machine.report()?;
@@ -110,7 +112,7 @@ impl OrderProgress {
         let mut newest = BTreeMap::<_, (String, String)>::new();
         for (name, (release, request)) in own.chain(earlier) {
             for (source, version) in request.versions {
-                let key = (release.clone(), source);
+                let key = (release.clone(), source, is_backport(&version));
                 if newest.get(&key).is_none_or(|(known, _)| is_older(known, &version)) {
                     newest.insert(key, (version, name.clone()));
                 }
@@ -120,7 +122,8 @@ impl OrderProgress {
             let (release, request) =
                 machine.answer.as_ref().filter(|_| is_success(machine.outcome))?;
             machine.text = request.versions.iter().find_map(|(source, version)| {
-                let (fix, other) = newest.get(&(release.clone(), source.clone()))?;
+                let key = (release.clone(), source.clone(), is_backport(version));
+                let (fix, other) = newest.get(&key)?;
                 is_older(version, fix).then(|| format!("{NOT_FIXED}: its sources offer no newer {source} than {version}, but {other} has found {fix}"))
             })?;
             machine.outcome = Some(RequestOutcome::Refused);

@@ -364,7 +364,9 @@ fn an_order_fails_for_a_lagging_mirror_and_for_a_name_that_nobody_has() {
         FleetOrder { packages: ["openssl", "nginx", "shh"].map(str::to_owned).into(), ..order() };
     let (mut fleet, mut progress) = (Fleet::default(), OrderProgress::default());
     for (name, system, version, unmatched) in [
-        ("lags", "Ubuntu 24.04.1 LTS", "3.0.13-1", &["shh"][..]),
+        ("backport", "Ubuntu 24.04.3 LTS", "3.5.1-1~bpo24.04.1", &["shh"][..]),
+        ("backport lags", "Ubuntu 24.04.3 LTS", "3.4.0-1~bpo24.04.1", &["shh"]),
+        ("lags", "Ubuntu 24.04.1 LTS", "3.0.13-1", &["shh"]),
         ("older release", "Ubuntu 22.04.5 LTS", "3.0.2-1", &["nginx", "shh"]),
         ("patched", "Ubuntu 24.04.3 LTS", "3.0.13-2", &["shh"]),
     ] {
@@ -379,10 +381,10 @@ fn an_order_fails_for_a_lagging_mirror_and_for_a_name_that_nobody_has() {
             });
         });
     }
-    assert_eq!([(); 2].map(|()| progress.update(&fleet, None, &order).len()), [3, 0]);
+    assert_eq!([(); 2].map(|()| progress.update(&fleet, None, &order).len()), [5, 0]);
     let refused =
         progress.0.values().filter(|machine| machine.outcome == Some(RequestOutcome::Refused));
-    assert_eq!(refused.map(|machine| &machine.name).collect::<Vec<_>>(), ["lags"]);
+    assert_eq!(refused.map(|machine| &machine.name).collect::<Vec<_>>(), ["backport lags", "lags"]);
     assert_eq!(
         (progress.outcome(), progress.unmatched_names(&order)),
         (Some(RequestOutcome::Refused), vec!["shh"])
