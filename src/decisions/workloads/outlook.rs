@@ -1,6 +1,7 @@
 //! Predicts what a reboot would do to each running workload, from the workload record and systemd's
 //! dependency graph. `rebootctl workloads` and `rebootctl doctor` show the result.
 
+use lockkeeper_core::glob::matches_glob;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -125,6 +126,15 @@ impl RebootOutlook {
         let name = format!("program {program} (supervisor)");
         let why = "it has autostart=false in Supervisor's configuration".to_owned();
         self.workloads.push(WorkloadRebootPrediction::lost(name, WorkloadStarter::Nobody, why));
+    }
+
+    /// Warns of each of the `globs` in `containers.update` that matches none of the images.
+    pub fn warn_of_unmatched_images(&mut self, globs: &[String]) {
+        for glob in globs {
+            if !self.images.iter().any(|row| matches_glob(glob, &row.image)) {
+                self.warnings.push(format!("containers.update: no running image matches {glob}"));
+            }
+        }
     }
 
     /// Returns a message for each workload that any reboot would lose, and for each other risk.
@@ -388,6 +398,17 @@ mod tests {
             let found = (row.owner, row.after_reboot, row.at_risk);
             assert_eq!(found, (Some(owner), comes, at_risk), "{row:?}");
         }
+    }
+
+    #[test]
+    fn a_pattern_that_matches_no_image_gets_a_warning() {
+        let (name, image, text) = (String::new(), "web:latest".to_owned(), String::new());
+        let images = vec![ImageUpkeep { name, image, updated: true, text }];
+        let mut outlook = RebootOutlook { images, ..RebootOutlook::default() };
+
+        outlook.warn_of_unmatched_images(&["web", "web:*"].map(str::to_owned));
+
+        assert_eq!(outlook.warnings, ["containers.update: no running image matches web"]);
     }
 
     #[test]

@@ -45,13 +45,16 @@ pub(crate) async fn predict_all_workloads_after_reboot(
     if outlook.blocking.is_empty()
         && outlook.workloads.iter().any(|row| row.name.starts_with("container "))
     {
+        outlook.images = rootless::describe_upkeep(context).await?;
         match describe_image_upkeep(context).await {
-            Ok(images) => outlook.images = images,
+            Ok(images) => {
+                outlook.images = images.into_iter().chain(outlook.images).collect();
+                outlook.warn_of_unmatched_images(&context.current_settings().containers.update);
+            }
             Err(error) => {
                 outlook.warnings.push(format!("container images: {}", format_error_chain(&error)));
             }
         }
-        outlook.images.extend(rootless::describe_upkeep(context).await?);
     }
     Ok(outlook)
 }
