@@ -80,7 +80,7 @@ def rootless_quadlet_is_updated(host: Host) -> None:
     try:
         host.publish("notes:1", 2, FRAGILE=1)
         assert "alice: notes.service" in host.says("check") and as_alice(LIST) == "notes 1"
-        assert "is installed in the next cycle" in host.says("workloads")
+        assert "is tried in the next cycle" in host.says("workloads")
         host.apply()
         assert as_alice(LIST) == "notes 2"
         bad = host.publish("notes:1", 3, EXIT=1)

@@ -359,7 +359,7 @@ impl GroupPlan {
             Some((id, None)) if facts.newest_image().is_some_and(|last| last.is_rolled_back) => {
                 format!("{id} was rolled back")
             }
-            Some((id, None)) => format!("{id} is installed in the next cycle"),
+            Some((id, None)) => format!("{id} is tried in the next cycle"),
             None => match facts.newest_image().and_then(|pulled| pulled.seen) {
                 Some((_, last)) => format!("was the newest at {last:.0}"),
                 None => {
