@@ -4,7 +4,7 @@
 use std::{fmt::Write as _, path::Path};
 
 use lockkeeper_config::shared::{check_shared_setting, list_freezes, with_kept_entries};
-use lockkeeper_core::text::{format_utc, sanitize_to_one_line};
+use lockkeeper_core::text::{TimeStyle, format_local_time, sanitize_to_one_line};
 use lockkeeper_fleet::shared_settings::SharedSetting;
 use lockkeeper_host::clock;
 use serde_json::json;
@@ -152,12 +152,13 @@ fn format_settings(values: &[SharedSetting]) -> String {
     if values.is_empty() {
         return "nothing is set for a group or the fleet\n".to_owned();
     }
+    let zone = lockkeeper_config::system_time_zone(Path::new("/")).zone;
     let row = |value: &SharedSetting| {
         [
             value.scope(),
             value.key.clone(),
             value.by.clone(),
-            format_utc(value.at),
+            format_local_time(value.at, &zone, TimeStyle::Full),
             value.toml.clone().unwrap_or_default(),
         ]
     };
