@@ -116,6 +116,7 @@ SCRIPTS = {
     "etc/kernel/preinst.d/lab": f"{POINT} before-unpacking",
     "etc/kernel/postinst.d/00-lab": f"{POINT} before-initrd",
     "etc/kernel/postinst.d/zzz-lab": f"{POINT} kernel-configured",
+    "etc/lockkeeper/health.d/lab": "/usr/local/sbin/lab-fault check",
     "etc/lockkeeper/hooks.d/pre-reboot/lab": f"{POINT} pre-reboot\nwhile [ -e /run/lab-hold ]; do sleep 1; done",
     "etc/lockkeeper/hooks.d/post-boot/lab": f"{POINT} post-boot",
     "etc/lockkeeper/hooks.d/in-service/lab": f"{POINT} in-service",
