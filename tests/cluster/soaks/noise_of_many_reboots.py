@@ -76,6 +76,8 @@ def scenario(lab: Lab) -> None:
 def quick_updates(lab: Lab, nodes: list[Node]) -> None:
     """Each update changes the ports and the address. Few need a reboot, and some are verified without the lock store."""
     [store] = lab.boot(["etcd-1"], members=1, with_workloads=False, fresh=True)
+    # Each is a fleet of its own. In one fleet, the others would wait for the first trial of each version.
+    each(nodes, lambda node: node.write("/etc/lockkeeper/conf.d/own-fleet.toml", f'etcd.prefix = "/{node.name}"\n'))
     each(nodes, lambda node: lab.configure(node, group=node.name, interval="1h"))
     for number in range(1, QUICK + 1):
         version = f"1.{number}"
