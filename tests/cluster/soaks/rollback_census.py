@@ -14,8 +14,9 @@ from lab.real_packages import RealPackages
 from lab.server import Server
 
 BATCH_SIZE = 50
-# Apache has nginx's port. The others would try to reach servers on the internet.
-MASKED = ["nginx.service", "named.service", "unbound.service", "chrony.service", "certbot.timer"]
+# Apache has nginx's port. Once its timer has elapsed, an update waits for anacron, which sleeps for a quarter of an hour
+# on a new machine. The others would try to reach servers on the internet.
+MASKED = ["nginx.service", "anacron.timer", "named.service", "unbound.service", "chrony.service", "certbot.timer"]
 
 
 def scenario(lab: Lab) -> None:
