@@ -14,7 +14,11 @@ use lockkeeper_lock::turn::ROLL_CALL_INTERVAL;
 use lockkeeper_systemd::Systemd;
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
-use super::{executor_calls::query_with_timeout, input::DriverInput, snapshot::AgentSnapshot};
+use super::{
+    executor_calls::{none_if_unknown_method, query_with_timeout},
+    input::DriverInput,
+    snapshot::AgentSnapshot,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Counting restarts takes a request for each service, and containers and probes need the executor.
@@ -32,7 +36,9 @@ pub(super) async fn look_at_services(
         let executor = ExecutorProxy::new(bus).await?;
         query_with_timeout(REPORT_TIMEOUT, executor.report_service(watches_all)).await
     };
-    let report = report.await.map_err(|error| {
+    let report = none_if_unknown_method(report.await).transpose();
+    let report = report.ok_or("the executor from before the upgrade is still running")?;
+    let report = report.map_err(|error| {
         format!("its services cannot be inspected: {}", format_error_chain(&error))
     });
     let _ = inputs.send(DriverInput::Service(Box::new(report.clone()), answered));

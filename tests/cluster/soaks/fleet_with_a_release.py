@@ -5,11 +5,12 @@ obeys the other's halt. Then the old ones get the new package while they wait wi
 """
 
 import json
+import time
 from pathlib import Path
 
 from lab.fleet import Lab, each
 from lab.node import Node
-from lab.wait import until
+from lab.wait import always, until
 
 BUILT = Path(__file__).resolve().parents[3] / "build" / "released"
 
@@ -32,7 +33,7 @@ def scenario(lab: Lab, commit: str = "cf58113") -> None:
         until("all wait for the halt", lambda: all(n.explain()["verdict"]["code"] == "halted" for n in nodes), 90)
         for node in nodes:
             assert set(json.loads(node.rebootctl("nodes", "--json").stdout)) == {n.id for n in nodes}
-        each(upgraded, lambda node: install(node, lab.deb))
+        each(upgraded, lambda node: upgrade(node, lab.deb))
         with lab.observe(nodes) as observer:
             resumes.rebootctl("resume")
             lab.wait_updated(nodes, version, lab.SET, 240)
@@ -46,6 +47,16 @@ def install(node: Node, package: Path) -> None:
     """Installs this very package, and keeps the archive's from replacing it."""
     node.write("/root/lockkeeper.deb", package.read_bytes())
     node.script("dpkg -i /root/lockkeeper.deb; apt-mark hold lockkeeper")
+
+
+def upgrade(node: Node, package: Path) -> None:
+    """The old executor outlives the upgrade, and lacks the newer methods. That is no outage."""
+    call = "busctl call org.lockkeeper1.Executor /org/lockkeeper1/Executor org.lockkeeper1.Executor RebootEvidence"
+    node.script(f"{call}; systemd-run --unit=keep-executor sh -c 'while sleep 10; do {call}; done'")
+    install(node, package)
+    end = time.monotonic() + 70
+    always("it is in service", lambda: "out-of-service" not in json.dumps(node.explain()), lambda: time.monotonic() > end)
+    node.script("systemctl stop keep-executor")
 
 
 def is_new(node: Node) -> bool:
