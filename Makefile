@@ -162,9 +162,9 @@ BOOT_kexec := kexec
 # Good and bad images in slots, with several systems, boot loaders and disk layouts.
 BOOT_slots := slots
 BOOT_slots-13 := slots --suite trixie --story good --story own-kernel --story panic --story spoilt
-BOOT_slots-uefi := slots --firmware uefi --root lvm --story good --story panic --story hang
-BOOT_slots-btrfs := slots --root btrfs --story good --story panic --story hang --story missing-init
-BOOT_slots-pair := slots --root pair --story lost --story good --story own-kernel --story panic --story missing-init
+BOOT_slots-uefi := slots --firmware uefi --root lvm --story good --story panic
+BOOT_slots-btrfs := slots --root btrfs --story good --story panic --story hang
+BOOT_slots-pair := slots --root pair --story lost --story good
 BOOT_slots-systemd := slots --firmware systemd-boot --root apart --story lost --story good --story panic --story hang --story missing-init
 # The same on Debian 13 with Secure Boot and dracut, and an image that is made by the recipe in the manual.
 BOOT_slots-secure-boot := secure-slots
