@@ -3,15 +3,15 @@
 
 use std::fmt::Write;
 
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::Timestamp;
 use lockkeeper_api::agent::{AcceptedFailuresDoc, AgentStatusDoc, LockGroupDoc};
 use lockkeeper_core::{
     cycle::{explain::AgentExplanation, progress::UpdateTaskProgress, verdict::Verdict},
     lock::{author::Author, history::LockHistoryEntry},
     reboot::stale::{StaleUnitAction, StaleUnitsReport},
     text::{
-        ControlCharReplacement, TimeStyle, counted, format_local_time, format_time_ago,
-        sanitize_to_one_line, sanitized_prefix,
+        ControlCharReplacement, counted, format_time_ago, format_utc, sanitize_to_one_line,
+        sanitized_prefix,
     },
 };
 use lockkeeper_doctor::{DoctorFinding, FindingSeverity};
@@ -194,12 +194,12 @@ pub fn format_lock_queues(locks: &[LockGroupDoc]) -> String {
 
 /// Formats the output of `rebootctl history`.
 #[must_use]
-pub fn format_lock_history(entries: &[LockHistoryEntry], zone: &TimeZone) -> String {
+pub fn format_lock_history(entries: &[LockHistoryEntry]) -> String {
     if entries.is_empty() {
         return "nothing has happened yet\n".to_owned();
     }
     let rows = entries.iter().map(|entry| {
-        let at = format_local_time(entry.at, zone, TimeStyle::Full);
+        let at = format_utc(entry.at);
         let release = entry.release.as_deref().map(|id| id.get(..12).unwrap_or(id));
         let why = match release {
             Some(release) if entry.reason.is_empty() => release.to_owned(),
@@ -398,10 +398,7 @@ pub(super) fn format_table<const N: usize>(
 #[cfg(test)]
 mod tests {
     use lockkeeper_api::agent::{LockHolderDoc, LockStoreReadFailure};
-    use lockkeeper_core::{
-        lock::{history::LockHistoryAction, semaphore::GroupHalt},
-        reboot::stale::StaleUnit,
-    };
+    use lockkeeper_core::{lock::semaphore::GroupHalt, reboot::stale::StaleUnit};
     use lockkeeper_workloads::{outlook::WorkloadRebootPrediction, restore_policy::RestoreMode};
 
     use super::*;
@@ -489,24 +486,6 @@ mod tests {
              MACHINE ID                        NODE    SINCE   PHASE      REASON\n\
              0e9f8f6e0f5b4a3b9c1d2e3f4a5b6c7d  web-2   3m ago  verifying  kernel\n\
              69d27b356a94476da859461d3a3bc6fd  web-10  3m ago  verifying  kernel\n"
-        );
-    }
-
-    #[test]
-    fn history_is_aligned_with_local_times() {
-        let entry = LockHistoryEntry {
-            at: at_minute(0),
-            action: LockHistoryAction::Locked,
-            node: String::new(),
-            name: "web-1".to_owned(),
-            by: "web-1".to_owned(),
-            reason: "kernel".into(),
-            release: None,
-        };
-        assert_eq!(
-            format_lock_history(&[entry], &TimeZone::posix("CET-1").unwrap()),
-            "WHEN                     WHAT    NODE   BY     WHY\n\
-             2026-11-23 11:00:00 CET  locked  web-1  web-1  kernel\n"
         );
     }
 

@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeMap,
     io::{self, Write},
-    path::Path,
     time::Duration,
 };
 
@@ -382,8 +381,7 @@ pub async fn show_lock_history(
         screen.history(&with_quarantine_changes(events, &quarantine.entries, &quarantine.lifted));
         return screen.print();
     }
-    let zone = lockkeeper_config::system_time_zone(Path::new("/")).zone;
-    output.print(&entries, |entries| render::format_lock_history(entries, &zone))
+    output.print(&entries, |entries| render::format_lock_history(entries))
 }
 
 /// Without `--group`, a command acts on the first of this machine's groups. If there are more,
