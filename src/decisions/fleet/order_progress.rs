@@ -112,9 +112,12 @@ impl OrderProgress {
         let mut newest = BTreeMap::<_, (String, String)>::new();
         for (name, (release, request)) in own.chain(earlier) {
             for (source, version) in request.versions {
-                let key = (release.clone(), source, is_backport(&version));
-                if newest.get(&key).is_none_or(|(known, _)| is_older(known, &version)) {
-                    newest.insert(key, (version, name.clone()));
+                // A backport that is older than the regular version should have been replaced by it.
+                for is_for_backports in [true, is_backport(&version)] {
+                    let key = (release.clone(), source.clone(), is_for_backports);
+                    if newest.get(&key).is_none_or(|(known, _)| is_older(known, &version)) {
+                        newest.insert(key, (version.clone(), name.clone()));
+                    }
                 }
             }
         }

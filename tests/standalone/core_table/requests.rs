@@ -367,6 +367,7 @@ fn an_order_fails_for_a_lagging_mirror_and_for_a_name_that_nobody_has() {
         ("backport", "Ubuntu 24.04.3 LTS", "3.5.1-1~bpo24.04.1", &["shh"][..]),
         ("backport lags", "Ubuntu 24.04.3 LTS", "3.4.0-1~bpo24.04.1", &["shh"]),
         ("lags", "Ubuntu 24.04.1 LTS", "3.0.13-1", &["shh"]),
+        ("old backport", "Ubuntu 22.04.5 LTS", "3.0.1-1~bpo22.04.1", &["shh"]),
         ("older release", "Ubuntu 22.04.5 LTS", "3.0.2-1", &["nginx", "shh"]),
         ("patched", "Ubuntu 24.04.3 LTS", "3.0.13-2", &["shh"]),
     ] {
@@ -381,10 +382,13 @@ fn an_order_fails_for_a_lagging_mirror_and_for_a_name_that_nobody_has() {
             });
         });
     }
-    assert_eq!([(); 2].map(|()| progress.update(&fleet, None, &order).len()), [5, 0]);
+    assert_eq!([(); 2].map(|()| progress.update(&fleet, None, &order).len()), [6, 0]);
     let refused =
         progress.0.values().filter(|machine| machine.outcome == Some(RequestOutcome::Refused));
-    assert_eq!(refused.map(|machine| &machine.name).collect::<Vec<_>>(), ["backport lags", "lags"]);
+    assert_eq!(
+        refused.map(|machine| &machine.name).collect::<Vec<_>>(),
+        ["backport lags", "lags", "old backport"]
+    );
     assert_eq!(
         (progress.outcome(), progress.unmatched_names(&order)),
         (Some(RequestOutcome::Refused), vec!["shh"])
