@@ -161,7 +161,7 @@ pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
         ("Already failing, so not counted against an update", &outlook.failing),
         ("Checks that already fail, and are ignored when an update is verified", &outlook.checks),
         ("At risk in any reboot", &outlook.risks),
-        ("Workload settings that could not be read or understood", &outlook.warnings),
+        ("Workload settings that could not be read, or do not apply", &outlook.warnings),
         ("Blocks updates from starting", &outlook.blocking),
     ] {
         if !lines.is_empty() {
