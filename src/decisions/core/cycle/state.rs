@@ -138,7 +138,7 @@ pub struct State {
     /// The pause before the next attempt to start a cycle, and its reason.
     pub hold_off: Option<CycleStartDelay>,
     /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
-    /// back-off.
+    /// back-off. A health check that cannot be run counts as one, although nothing was drained.
     #[serde(default)]
     #[serde(rename = "in_vain")]
     pub aborted_cycles: u32,
