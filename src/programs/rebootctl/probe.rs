@@ -167,9 +167,11 @@ mod tests {
             Err(ProbeError::Failed("the request timed out".into()))
         );
         assert_eq!(probe_tcp(&address, PROBE_TIMEOUT).await, Ok(()));
-        drop(listener);
+        // Bound, so that no other test takes the port, but not listening.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
         assert_eq!(
-            probe_tcp(&address, PROBE_TIMEOUT).await,
+            probe_tcp(&closed.local_addr().unwrap().to_string(), PROBE_TIMEOUT).await,
             Err(ProbeError::Failed("connection refused".into()))
         );
     }
