@@ -68,10 +68,13 @@ pub(super) async fn allow_lifted_kernel(
         let executor = ExecutorProxy::new(bus).await?;
         let denials: DeniedUpdates = quick_query(executor.list_denied_updates()).await?;
         let lifted = before.state.quarantine.all().selected_by(&lift.name);
-        let kernels = Json::new(&denials.find_lifted_kernels(&lifted))
-            .map_err(ExecutorCallError::Argument)?;
-        call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.allow_denied_updates(kernels))
-            .await?;
+        let kernels = denials.find_lifted_kernels(&lifted);
+        // The executor refuses this call during a download.
+        if !kernels.packages.is_empty() {
+            let kernels = Json::new(&kernels).map_err(ExecutorCallError::Argument)?;
+            call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.allow_denied_updates(kernels))
+                .await?;
+        }
     }
     Ok(())
 }

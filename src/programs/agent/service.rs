@@ -494,10 +494,13 @@ impl ControlMethods for AgentCallContext {
         let change: QuarantineChange = change.parse().map_err(invalid)?;
         let before = self.snapshots.borrow().clone();
         self.apply_quarantine_change(change.clone()).await?;
-        Box::pin(quarantine::allow_lifted_kernel(&self.bus, &before, &change))
-            .await
-            .map_err(error_to_dbus)?;
-        self.send_admin_request(AdminRequest::Check).await
+        let allowed = Box::pin(quarantine::allow_lifted_kernel(&self.bus, &before, &change)).await;
+        self.send_admin_request(AdminRequest::Check).await?;
+        allowed.map_err(|why| {
+            dbus_failure(format!(
+                "the quarantine is lifted, but a failed kernel needs `rebootctl allow PACKAGE` too: {why}"
+            ))
+        })
     }
 
     async fn change_lock_group(
