@@ -11,7 +11,7 @@ use crate::{lock::order::FleetOrder, packages::named::NamedPackages, reason::Rea
 /// Begins the reason why a machine that has nothing more to install still lacks the fix.
 pub const NOT_FIXED: &str = "not fixed";
 /// Begins the reason why a rollback that has restored the old versions is no success.
-pub(crate) const ROLLBACK_UNFINISHED: &str = "rolled back, but not finished";
+pub const ROLLBACK_UNFINISHED: &str = "rolled back, but not finished";
 
 /// A request to check for updates, and to install them without waiting for a window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
