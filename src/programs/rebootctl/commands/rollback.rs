@@ -30,11 +30,11 @@ pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
         Ok(Some(what)) => {
             return report_request(args.script, what).await?.print(args.script, document);
         }
-        Ok(None) => {}
-        Err(error) => {
+        Err(CliError::Failed(why)) => {
             document["outcome"] = json!(RequestOutcome::Refused);
-            document["message"] = json!(error.to_string());
+            document["message"] = json!(why);
         }
+        Ok(None) | Err(_) => {}
     }
     if args.script.json {
         document["schema"] = json!(1);
