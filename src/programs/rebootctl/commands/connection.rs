@@ -1,7 +1,11 @@
 //! Connects a command to the reboot lock: through the local agent over D-Bus, or directly to etcd
 //! with `--endpoint`.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use lockkeeper_api::{
     Json,
@@ -313,10 +317,14 @@ pub async fn fetch_local_agent_status() -> Result<AgentStatusDoc, CliError> {
     Ok(agent_status_proxy().await?.agent_status().await?.parse()?)
 }
 
+/// Returns the groups that have a machine. Clients without an agent are only seen in the locks.
+pub(super) fn groups_of_fleet(fleet: &Fleet) -> BTreeSet<&String> {
+    fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys()).collect()
+}
+
 /// Fails if `group` has neither a machine nor a lock, as after a typing error.
 pub(super) fn ensure_fleet_has_group(fleet: &Fleet, group: &str) -> Result<(), CliError> {
-    let is_member = |machine: &FleetMachine| machine.groups().iter().any(|own| own == group);
-    if fleet.groups.contains_key(group) || fleet.machines.values().any(is_member) {
+    if groups_of_fleet(fleet).contains(&group.to_owned()) {
         return Ok(());
     }
     Err(CliError::Failed(format!("no machine is in group {group:?}; see rebootctl nodes --long")))

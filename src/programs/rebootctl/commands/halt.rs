@@ -1,7 +1,7 @@
 //! `rebootctl halt` and `rebootctl resume`. The change must reach the fleet in every selected
 //! group; if it does not, the command reports that instead of failing silently.
 
-use std::{collections::BTreeSet, fmt::Write, time::Duration};
+use std::{fmt::Write, time::Duration};
 
 use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc};
 use lockkeeper_config as config;
@@ -14,14 +14,13 @@ use lockkeeper_core::{
     },
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_host::clock;
 use lockkeeper_lock::etcd::EtcdConnectionSettings;
 
 use super::{
     connection::{
         DEFAULT_LOCK_GROUP, LockConnection, fetch_local_agent_status, format_etcd_options,
-        lock_in_fleet,
+        groups_of_fleet, lock_in_fleet,
     },
     lock::{admin_identity, build_admin_lock_change},
 };
@@ -31,11 +30,6 @@ use crate::{
     quarantine::format_remaining_quarantine,
     terminal::Screen,
 };
-
-/// Returns the groups that have a machine. Clients without an agent are only seen in the locks.
-fn groups_of_fleet(fleet: &Fleet) -> BTreeSet<&String> {
-    fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys()).collect()
-}
 
 /// Fails if `--group` names a group that nobody uses, as after a typing error.
 pub async fn ensure_group_is_used(target: &LockSelectorArgs) -> Result<(), CliError> {
