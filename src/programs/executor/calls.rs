@@ -10,6 +10,9 @@ use zbus::{Connection, fdo, message::Header, proxy::CacheProperties};
 
 /// How long the executor must be idle before it checks for configuration changes.
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a replaced executor must be idle before it exits. It is longer than the pauses of a running
+/// cycle, whose progress is in memory, and shorter than those between the polls of a failed or steady machine.
+const REPLACED_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counts the D-Bus calls in progress.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +90,21 @@ pub(super) async fn wait_until_outdated(calls: &CallCounter, root: &Path) -> &'s
             return "the private /tmp was deleted";
         }
     }
+}
+
+/// Waits until the executor is idle, and an update has replaced its program.
+pub(super) async fn wait_until_replaced(calls: &CallCounter) {
+    loop {
+        calls.wait_until_idle(REPLACED_IDLE_TIMEOUT).await;
+        if is_own_executable_replaced() {
+            return;
+        }
+    }
+}
+
+pub(super) fn is_own_executable_replaced() -> bool {
+    std::fs::read_link("/proc/self/exe")
+        .is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
 
 /// Returns the settings under `root`, unless they are invalid or their files are those last `parsed`.

@@ -11,7 +11,7 @@ use tracing::{debug, info, warn};
 use zbus::Connection;
 
 use super::{
-    calls::{CallCounter, wait_until_outdated},
+    calls::{CallCounter, wait_until_outdated, wait_until_replaced},
     context::ExecutorContext,
     object::{CallerUidGate, SharedExecutorState},
     reboot::{heartbeat, kexec},
@@ -60,6 +60,7 @@ pub async fn serve_dbus_until_idle(
     tokio::select! {
         () = calls.wait_until_idle(idle) => debug!("idle, exiting"),
         why = wait_until_outdated(&calls, &config) => info!("{why}, exiting"),
+        () = wait_until_replaced(&calls) => info!("the program was replaced, exiting"),
         () = stop => info!("received a stop request, exiting"),
         never = heartbeat::send_heartbeats(&executor.context) => match never {},
         () = bus.closed() => return Err(DbusServiceError::Closed),

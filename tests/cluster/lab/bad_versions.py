@@ -149,6 +149,8 @@ class WebServers:
             )
             assert "the data is damaged" in self._halt_reason() and self._entries(), self._halt_reason()
             [node] = [node for node in self.nodes if node.phase() == "failed"]
+            if attempt == 1:
+                _replace_executor(node)
             node.script(": > /var/lib/lab-db; systemctl restart lab-db")
         until("the halt ends", lambda: not self._halt_reason() and node.phase() == "steady", TIMEOUT, 1, self._verdicts)
         each(self.nodes, lambda node: node.rebootctl("check"))
@@ -230,3 +232,11 @@ def has_unpacked(node: Node, debs: Iterable[Deb]) -> bool:
     """Whether dpkg has ever begun to unpack one of these."""
     upgrades = set(re.findall(r" upgrade (\S+):\S+ \S+ (\S+)", node.read("/var/log/dpkg.log")))
     return any((deb.name, deb.version) in upgrades for deb in debs)
+
+
+def _replace_executor(node: Node) -> None:
+    """As an upgrade does. The old process must end, although the agent keeps asking it for the machine's health."""
+    program, unit = "/usr/libexec/lockkeeper/lockkeeper-executor", "lockkeeper-executor.service"
+    old = until("the executor runs", lambda: node.main_process(unit), 30)
+    node.script(f"cp -p {program} {program}.new; mv {program}.new {program}")
+    until("a new executor runs", lambda: node.main_process(unit) not in (None, old), 60)

@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use self::helper_unit::measure_network;
 use crate::{
+    calls::is_own_executable_replaced,
     context::ExecutorContext,
     conversions::or_dbus_failed_error,
     workloads::{config_test, record_file},
@@ -229,9 +230,4 @@ async fn measure_baseline_facts(
             .insert(engine, containers::run_network_test_container(context, engine, witness).await);
     }
     Ok(now)
-}
-
-fn is_own_executable_replaced() -> bool {
-    std::fs::read_link("/proc/self/exe")
-        .is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
