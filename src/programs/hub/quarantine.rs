@@ -59,11 +59,10 @@ impl FleetLockRequestHandler {
             QuarantineChange::Lift(lift) => {
                 let selected = stored.selected_by(&lift.name);
                 if !selected.iter().all(|entry| caller.may_lift(entry.node.as_ref())) {
-                    let name = lockkeeper_core::text::shell_operand(&lift.name);
-                    return Err(HubResponse::forbidden(needs_administrator_message(&format!(
+                    return Err(HubResponse::forbidden(needs_administrator_message(
                         "lift a quarantine that is not this machine's own failure; `allow` works \
-                            after that. Use `rebootctl quarantine lift {name}`"
-                    ))));
+                            after that. Use `rebootctl quarantine lift NAME`",
+                    )));
                 }
                 if let Some(why) = self.losses.reason_not_to_lift().await? {
                     return Err(refusal(why));

@@ -298,13 +298,15 @@ async fn a_refused_lift_names_the_command_after_which_it_succeeds() {
     let url = serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
     let client = |token: &str| SlotStore::FleetLock(client_with_token(&url, dir.path(), token));
     let (own, admin) = (client(&machine_token(JOIN, "own")), client(ADMIN));
-    let (versions, at) = ([NamedVersion::new("nginx", "2")], Timestamp::UNIX_EPOCH);
+    // The client cuts long messages, and a name must not push the advice out.
+    let name = "linux-modules-nvidia-550-server-open-6.8.0-100-generic";
+    let (versions, at) = ([NamedVersion::new(name, "2")], Timestamp::UNIX_EPOCH);
     let entry = QuarantineEntry::new(versions, None, ("root", "it breaks the shop"), at);
     own.change_quarantine(&QuarantineChange::Add(entry)).await.unwrap();
 
-    let lift = QuarantineChange::Lift(Lift::new("nginx", ("root", "rebootctl allow"), at));
+    let lift = QuarantineChange::Lift(Lift::new(name, ("root", "rebootctl allow"), at));
     let refused = own.change_quarantine(&lift).await.unwrap_err().to_string();
-    assert!(refused.contains("Use `rebootctl quarantine lift nginx`"), "{refused}");
+    assert!(refused.contains("Use `rebootctl quarantine lift NAME`"), "{refused}");
     assert!(refused.ends_with("`lockkeeper-hub init --admin` prints on the hub"), "{refused}");
     admin.change_quarantine(&lift).await.unwrap();
     assert!(own.change_quarantine(&lift).await.unwrap().unwrap().entries.is_empty());
