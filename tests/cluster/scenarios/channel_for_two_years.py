@@ -1,4 +1,4 @@
-"""Two years of one channel, with a release each month and signatures that last for seconds. Three publishers share it,
+"""Two years of one channel, with a release each month and signatures that last for seconds. Two publishers and a timer share it,
 the archive keeps only the newest versions, and one machine is off all the time. A laptop is lost, everything is restored
 from a backup, the publishers fall ill, and releases are recalled. In the end every machine runs the newest release, whole.
 """
@@ -16,6 +16,7 @@ from lab.wait import until
 PACKAGES = ["lzip", "tree"]
 DATABASE = "hello"
 PUBLISHERS = ["/srv/server", "/srv/laptop", "/srv/desktop"]
+# The first is the timer's, which discards what is not published there.
 SERVER, LAPTOP, DESKTOP = PUBLISHERS
 WWW = "/srv/www/channel"
 URL = "http://127.0.0.1/channel"
@@ -72,7 +73,7 @@ class Company:
         version = version or f"{2027 + (self.month - 1) // 12}.{(self.month - 1) % 12 + 1}.0"
         self.www.script("apt-get -q --error-on=any update >&2; apt-get -qy upgrade >&2; rebootctl channel set > /srv/set.json")
         self.versions[version] = self.in_archive
-        self.change(PUBLISHERS[self.month % 3], "add", version, "--to", self.channel, "--set", "/srv/set.json", *options)
+        self.change(LAPTOP if self.month % 2 else DESKTOP, "add", version, "--to", self.channel, "--set", "/srv/set.json", *options)
         return version
 
     def monthly_release(self) -> str:
@@ -128,8 +129,8 @@ def scenario(lab: Lab) -> None:
         ):
             story(company)
             lab.say(f"passed: {story.__name__}")
-            company.change(SERVER, "prune", "--keep", "3")
-        company.change(SERVER, "renew-root")
+            company.change(DESKTOP, "prune", "--keep", "3")
+        company.change(LAPTOP, "renew-root")
         company.change(DESKTOP, "rename", "stable", "production")
         company.channel = "production"
         while company.month < 24:
@@ -219,6 +220,7 @@ def lost_laptop(company: Company) -> None:
 
 def illness(company: Company) -> None:
     company.timer("stop")
+    company.channel_command(SERVER, "pull", URL)
     for node in (company.web, company.www):
         expect(node, "channel-expires", "the online signature")
     problems = company.db.rebootctl("doctor", check=False).stdout
@@ -274,7 +276,7 @@ def release_that_the_archive_drops(company: Company) -> None:
 
 
 def the_end(company: Company, newest: str) -> None:
-    company.change(SERVER, "prune", "--keep", "3")
+    company.change(DESKTOP, "prune", "--keep", "3")
     company.next_month()
     company.off.start()
     company.off.wait_up()
