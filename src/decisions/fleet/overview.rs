@@ -78,6 +78,13 @@ pub struct FleetMachine {
 }
 
 impl Fleet {
+    /// Returns the groups that have a machine. Clients without an agent are only seen in the locks.
+    #[must_use]
+    pub fn group_names(&self) -> BTreeSet<&str> {
+        let of_machines = self.machines.values().flat_map(FleetMachine::groups);
+        of_machines.chain(self.groups.keys()).map(String::as_str).collect()
+    }
+
     /// Shows every group with `halt`, also one that has no lock yet.
     pub fn halt_all_groups(&mut self, halt: &GroupHalt) {
         for group in self.machines.values().flat_map(FleetMachine::groups) {

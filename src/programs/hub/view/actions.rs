@@ -129,9 +129,7 @@ impl<'a> Proposal<'a> {
         login: &Login,
         now: Timestamp,
     ) -> Result<Self, String> {
-        let used =
-            fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys());
-        let mut all: BTreeSet<&str> = used.map(String::as_str).collect();
+        let mut all = fleet.group_names();
         // Its members are in other groups, too.
         if fleet.groups.get(ETCD_MEMBERS_GROUP).is_some_and(|view| view.slots.halt.is_none()) {
             all.remove(ETCD_MEMBERS_GROUP);

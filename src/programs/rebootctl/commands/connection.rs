@@ -1,11 +1,7 @@
 //! Connects a command to the reboot lock: through the local agent over D-Bus, or directly to etcd
 //! with `--endpoint`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use lockkeeper_api::{
     Json,
@@ -317,14 +313,9 @@ pub async fn fetch_local_agent_status() -> Result<AgentStatusDoc, CliError> {
     Ok(agent_status_proxy().await?.agent_status().await?.parse()?)
 }
 
-/// Returns the groups that have a machine. Clients without an agent are only seen in the locks.
-pub(super) fn groups_of_fleet(fleet: &Fleet) -> BTreeSet<&String> {
-    fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys()).collect()
-}
-
 /// Fails if `group` has neither a machine nor a lock, as after a typing error.
 pub(super) fn ensure_fleet_has_group(fleet: &Fleet, group: &str) -> Result<(), CliError> {
-    if groups_of_fleet(fleet).contains(&group.to_owned()) {
+    if fleet.group_names().contains(group) {
         return Ok(());
     }
     Err(CliError::Failed(format!("no machine is in group {group:?}; see rebootctl nodes --long")))

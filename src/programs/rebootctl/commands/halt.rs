@@ -20,7 +20,7 @@ use lockkeeper_lock::etcd::EtcdConnectionSettings;
 use super::{
     connection::{
         DEFAULT_LOCK_GROUP, LockConnection, fetch_local_agent_status, format_etcd_options,
-        groups_of_fleet, lock_in_fleet,
+        lock_in_fleet,
     },
     lock::{admin_identity, build_admin_lock_change},
 };
@@ -38,11 +38,13 @@ pub async fn ensure_group_is_used(target: &LockSelectorArgs) -> Result<(), CliEr
     };
     // A halt must not fail only because the machines cannot be listed, or do not tell their groups.
     let Ok(fleet) = LockConnection::from_target(target).fetch_fleet().await else { return Ok(()) };
-    let known = groups_of_fleet(&fleet);
-    if known.contains(group) || fleet.machines.values().any(|machine| machine.report().is_none()) {
+    let known = fleet.group_names();
+    if known.contains(group.as_str())
+        || fleet.machines.values().any(|machine| machine.report().is_none())
+    {
         return Ok(());
     }
-    let known = abbreviated_list(known.into_iter().map(String::as_str), 10);
+    let known = abbreviated_list(known, 10);
     let why = format!(
         "no machine is in group {group:?}, so nothing was halted; --force halts it anyway (the groups: {known})"
     );
@@ -58,7 +60,7 @@ async fn fetch_all_locks(
         ensure_change_reaches_fleet(&fetch_local_agent_status().await?, verb, &[])?;
     }
     let fleet = connection.fetch_fleet().await?;
-    let groups = groups_of_fleet(&fleet).into_iter();
+    let groups = fleet.group_names().into_iter();
     let mut locks: Vec<_> = groups.map(|group| lock_in_fleet(&fleet, group)).collect();
     // Its members are in other groups, too.
     locks.retain(|lock| lock.group != ETCD_MEMBERS_GROUP || lock.halt.is_some());
