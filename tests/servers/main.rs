@@ -8,6 +8,7 @@ mod doctor;
 mod fleetlock;
 mod lock_contract;
 mod migrate;
+mod ports;
 
 // etcd fixtures shared by several test modules.
 mod restricted_etcd;

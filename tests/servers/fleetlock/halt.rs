@@ -150,10 +150,7 @@ async fn a_client_may_unlock_hub_slots_but_not_change_max() {
 
 #[tokio::test]
 async fn an_unreachable_hub_is_an_error_instead_of_a_cached_view() {
-    // Bound, so that no other test takes the port, but not listening.
-    let closed = tokio::net::TcpSocket::new_v4().unwrap();
-    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let url = format!("http://{}", closed.local_addr().unwrap());
+    let (_held, url) = crate::ports::closed_port_url();
     let error = client(&url).view_groups(&groups()).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{url}: connection refused"));
 }

@@ -29,12 +29,6 @@ async fn start_mock_server(text: &'static str) -> String {
     url
 }
 
-/// Returns the URL of a closed port.
-async fn closed_port_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
-}
-
 fn store_at(url: &str) -> LockClient {
     etcd_store(&[url.to_owned()])
 }
@@ -73,7 +67,7 @@ async fn invalid_endpoints_are_unusable() {
 
 #[tokio::test]
 async fn a_refused_connection_is_unreachable_with_a_short_message() {
-    let url = closed_port_url().await;
+    let (_held, url) = crate::ports::closed_port_url();
     let error = store_at(&url).view().await.unwrap_err();
     assert!(matches!(error, LockStoreError::Unreachable { .. }));
     assert_eq!(error.to_string(), format!("{url}: connection refused"));
@@ -100,8 +94,8 @@ async fn an_unresponsive_server_is_unreachable() {
 #[tokio::test]
 async fn dead_and_non_etcd_endpoints_are_skipped() {
     let cluster = Cluster::start(1).await;
-    let mut endpoints =
-        vec![closed_port_url().await, start_mock_server("HTTP/1.1 400 Bad Request\r\n\r\n").await];
+    let (_held, closed) = crate::ports::closed_port_url();
+    let mut endpoints = vec![closed, start_mock_server("HTTP/1.1 400 Bad Request\r\n\r\n").await];
     endpoints.extend(cluster.endpoints());
     let store = etcd_store(&endpoints);
     let token = within("a slot", store.acquire(&claim("a"), |_| {})).await.unwrap();
