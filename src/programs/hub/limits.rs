@@ -16,7 +16,10 @@ use lockkeeper_core::{
     text::sanitize_and_truncate_line,
 };
 use lockkeeper_fleet::{overview::Fleet, record::NodeRecord};
-use lockkeeper_lock::{SlotStore, fleetlock::wire::MAX_HUB_RESPONSE_BYTES};
+use lockkeeper_lock::{
+    SlotStore,
+    fleetlock::wire::{ERROR_KIND_BEYOND_LIMIT, MAX_HUB_RESPONSE_BYTES},
+};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
@@ -67,7 +70,7 @@ pub(super) fn take_permit(permits: &Semaphore) -> Result<SemaphorePermit<'_>, Hu
 }
 
 fn beyond_limit(why: String) -> HubResponse {
-    HubResponse::error_with_status(StatusCode::UNPROCESSABLE_ENTITY, "beyond_limit", why)
+    HubResponse::error_with_status(StatusCode::UNPROCESSABLE_ENTITY, ERROR_KIND_BEYOND_LIMIT, why)
 }
 
 impl Limits {

@@ -3,7 +3,9 @@
 
 use hyper::StatusCode;
 use lockkeeper_core::quarantine::{Quarantine, QuarantineChange};
-use lockkeeper_lock::fleetlock::wire::{QuarantineRequest, SignedQuarantine};
+use lockkeeper_lock::fleetlock::wire::{
+    ERROR_KIND_QUARANTINE, QuarantineRequest, SignedQuarantine,
+};
 use tracing::info;
 
 use super::{
@@ -91,5 +93,5 @@ impl FleetLockRequestHandler {
 }
 
 fn refusal(why: String) -> HubResponse {
-    HubResponse::error_with_status(StatusCode::UNPROCESSABLE_ENTITY, "quarantine_refused", why)
+    HubResponse::error_with_status(StatusCode::UNPROCESSABLE_ENTITY, ERROR_KIND_QUARANTINE, why)
 }

@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use lockkeeper_config::shared::check_shared_setting;
 use lockkeeper_fleet::shared_settings::SharedSetting;
 use lockkeeper_host::clock;
+use lockkeeper_lock::fleetlock::wire::ERROR_KIND_SETTING;
 use tracing::info;
 
 use super::{
@@ -31,7 +32,11 @@ impl FleetLockRequestHandler {
         let by = self.author(caller, &*change.by).await?.history;
         let change = SharedSetting { by, at: clock::wall_clock_now(), ..change };
         let refusal = |why: String| {
-            HubResponse::error_with_status(StatusCode::UNPROCESSABLE_ENTITY, "setting_refused", why)
+            HubResponse::error_with_status(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                ERROR_KIND_SETTING,
+                why,
+            )
         };
         check_shared_setting(&change, Path::new("/")).map_err(|why| refusal(why.to_string()))?;
         self.store

@@ -18,20 +18,18 @@ use super::{
     reminder::ClientIdentity,
     transport::{FleetLockServer, Transport, header_text},
     wire::{
-        BUSY_ERROR_KINDS, ClientParams, ERROR_KIND_NO_RIGHT, ERROR_KIND_OVERLOADED,
-        FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH, HUB_MARKER_HEADER,
-        HUB_WAIT_URL_PATH, KIND_DUPLICATE_ID, LockOrUnlockRequest, MAX_HUB_RESPONSE_BYTES,
-        MAX_LOCK_RESPONSE_BYTES, PRE_REBOOT_LOCK_URL_PATH, QueryOrChangeGroupRequest,
-        QueryOrChangeGroupResponse, STEADY_STATE_UNLOCK_URL_PATH, WAIT_HEADER, WaitRequest,
+        BUSY_ERROR_KINDS, ClientParams, DENIED_ERROR_KINDS, ERROR_KIND_NO_RIGHT,
+        ERROR_KIND_OVERLOADED, FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH,
+        HUB_MARKER_HEADER, HUB_WAIT_URL_PATH, KIND_DUPLICATE_ID, LockOrUnlockRequest,
+        MAX_HUB_RESPONSE_BYTES, MAX_LOCK_RESPONSE_BYTES, PRE_REBOOT_LOCK_URL_PATH,
+        QueryOrChangeGroupRequest, QueryOrChangeGroupResponse, STEADY_STATE_UNLOCK_URL_PATH,
+        WAIT_HEADER, WaitRequest,
     },
 };
 use crate::{error::LockStoreError, stored::FencingToken};
 
 /// Text from the server is truncated to this length in messages.
 const MAX_SERVER_TEXT_LEN: usize = 300;
-/// The error kinds with which lockkeeper-hub refuses a request of a client that it has admitted.
-const DENIED_ERROR_KINDS: [&str; 4] =
-    [ERROR_KIND_NO_RIGHT, "beyond_limit", "quarantine_refused", "setting_refused"];
 
 /// The two operations of the FleetLock protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

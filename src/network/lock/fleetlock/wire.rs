@@ -136,6 +136,15 @@ pub const ERROR_KIND_GROUP_SETTLING: &str = "failed_lock_settling";
 pub const KIND_DUPLICATE_ID: &str = "failed_lock_duplicate_id";
 /// Hub extension: the error kind for a request that the client has no right to make.
 pub const ERROR_KIND_NO_RIGHT: &str = "not_for_clients";
+/// Hub extension: the error kind for a change that would exceed one of the store's limits.
+pub const ERROR_KIND_BEYOND_LIMIT: &str = "beyond_limit";
+/// Hub extension: the error kind for an entry that the quarantine cannot take.
+pub const ERROR_KIND_QUARANTINE: &str = "quarantine_refused";
+/// Hub extension: the error kind for a shared setting that cannot be stored.
+pub const ERROR_KIND_SETTING: &str = "setting_refused";
+/// The error kinds with which the hub refuses a request of a client that it has admitted.
+pub(crate) const DENIED_ERROR_KINDS: [&str; 4] =
+    [ERROR_KIND_NO_RIGHT, ERROR_KIND_BEYOND_LIMIT, ERROR_KIND_QUARANTINE, ERROR_KIND_SETTING];
 /// Hub extension: the error kind for a request beyond the hub's capacity, with `Retry-After`.
 pub const ERROR_KIND_OVERLOADED: &str = "overloaded";
 
