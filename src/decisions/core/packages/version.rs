@@ -4,7 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{digest::is_sha256, image_name::short_image_id};
+use crate::{
+    digest::is_sha256,
+    image_name::{short_image_id, strip_digest_prefix},
+};
 
 /// A version of a source package, a container image, a system image or a channel's release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -24,7 +27,7 @@ pub struct InstalledPackage {
 impl NamedVersion {
     #[must_use]
     pub fn new(name: &str, version: &str) -> Self {
-        Self { name: name.to_owned(), version: version.trim_start_matches("sha256:").to_owned() }
+        Self { name: name.to_owned(), version: strip_digest_prefix(version).to_owned() }
     }
 
     /// Returns the source of this binary package, given its `Source` field: empty, `NAME` or

@@ -9,7 +9,8 @@ use super::entries::{
     QuarantinedVersion, list_versions,
 };
 use crate::{
-    cycle::failure_reason::MAX_FAILURE_REASON_BYTES, packages::version::NamedVersion, text,
+    cycle::failure_reason::MAX_FAILURE_REASON_BYTES, image_name::strip_digest_prefix,
+    packages::version::NamedVersion, text,
 };
 
 pub(super) const MAX_ENTRIES: usize = 50;
@@ -194,7 +195,7 @@ impl Quarantine {
 impl QuarantinedVersion {
     fn is_selected_by(&self, name: &str) -> bool {
         let exact = name.split_once('=');
-        let digits = exact.map_or(name, |(_, version)| version).trim_start_matches("sha256:");
+        let digits = strip_digest_prefix(exact.map_or(name, |(_, version)| version));
         let mut digests =
             self.id_of.iter().chain(self.named.is_digest().then_some(&self.named.version));
         (digits.len() >= MIN_DIGEST_PREFIX && digests.any(|digest| digest.starts_with(digits)))
