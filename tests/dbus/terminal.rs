@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use support::bus::Bus;
 use tokio::process::Command;
-use zbus::{MessageStream, message::Type};
+use zbus::{MessageStream, fdo, message::Type};
 
 const REBOOTCTL: &str = env!("CARGO_BIN_EXE_rebootctl");
 const STATES: [&str; 3] = ["busy", "broken", "calm"];
@@ -22,7 +22,7 @@ const COLUMNS: usize = 80;
 struct Recording {
     now: i64,
     zone: String,
-    /// By the name of the method.
+    /// By the name of the method. With `null`, the agent cannot reach the lock store.
     replies: BTreeMap<String, Value>,
 }
 
@@ -51,7 +51,15 @@ impl RecordedAgent {
                 if let Some(method) =
                     header.member().filter(|_| header.message_type() == Type::MethodCall)
                 {
-                    connection.reply(&header, &replies[method.as_str()].to_string()).await.unwrap();
+                    let sent = match &replies[method.as_str()] {
+                        Value::Null => {
+                            connection
+                                .reply_dbus_error(&header, fdo::Error::IOError("no etcd".into()))
+                                .await
+                        }
+                        reply => connection.reply(&header, &reply.to_string()).await,
+                    };
+                    sent.unwrap();
                 }
             }
         });
@@ -189,7 +197,7 @@ async fn a_rollback_that_is_not_requested_prints_the_fields_for_scripts() {
     let preview = json!({
         "plan": "a".repeat(64), "packages": [], "staying": [], "reboot_expected": [], "changed_since": []
     });
-    let replies = format!(r#""PreviewRollback": {preview}, "Documents""#);
+    let replies = format!(r#""PreviewRollback": {preview}, "Quarantine": null, "Documents""#);
     let agent =
         RecordedAgent::start("calm", |text| text.replacen(r#""Documents""#, &replies, 1)).await;
     for (args, expected) in [
@@ -198,6 +206,7 @@ async fn a_rollback_that_is_not_requested_prints_the_fields_for_scripts() {
             "rollback --json || test $? = 1",
             json!([1, false, "refused", "nothing was changed: add --yes to roll back"]),
         ),
+        ("rollback --json --yes --quarantine slow || test $? = 5", json!([1, false, null, null])),
     ] {
         let printed: Value = serde_json::from_str(&agent.in_pipe(args).await).unwrap();
         let fields = ["schema", "changed", "outcome", "message"].map(|key| printed[key].clone());
