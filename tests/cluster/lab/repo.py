@@ -185,6 +185,11 @@ class Repo:
         self.release |= {"Origin": "Debian", "Label": "Debian", "Codename": codename}
         self._security_suites["fixes"] = {**self.release, "Label": "Debian-Security", "Suite": "fixes", "Codename": f"{codename}-security"}
 
+    def stop_posing(self) -> None:
+        """Gives every archive the lab's own name again."""
+        for release in (self.release, *self._security_suites.values()):
+            release.update(Origin="Lab", Label="Lab")
+
     def architectures(self) -> tuple[str, ...]:
         """The architectures that have an index."""
         return architecture(), "all"

@@ -59,7 +59,7 @@ class Server:
 
     def accept_newer_suites(self) -> None:
         """Prepares for `RealPackages.newer`. Under Debian's name, so many new versions would look like a release upgrade."""
-        self.lab.repo.release |= {"Origin": "Lab", "Label": "Lab"}
+        self.lab.repo.stop_posing()
         self.node.write("/etc/lockkeeper/conf.d/newer-suites.toml", '[packages]\norigins = "all"\nremovals = "allow"\n')
         self.node.run("systemctl", "reload", "lockkeeperd.service")
 
