@@ -84,6 +84,7 @@ def update_waits_for_a_member_that_is_behind(cluster: Cluster) -> None:
 
 
 def power_fails_in_the_hand_over(cluster: Cluster) -> None:
+    """The machine then begins its reboot again, as soon as its member has caught up."""
     leader = cluster.leader()
     with cluster.writing() as writes:
         leader.rebootctl("send-need-reboot")
@@ -91,9 +92,14 @@ def power_fails_in_the_hand_over(cluster: Cluster) -> None:
         leader.power_cut()
         leader.start()
         leader.wait_up(300)
-        until("its cycle has ended", lambda: leader.phase() == "steady" and cluster.lab.at_rest(), ROUND, 1, leader.explain)
+        until("it has rebooted as requested", lambda: is_idle(leader) and cluster.lab.at_rest(), ROUND, 1, leader.explain)
     assert not writes.lost, len(writes.lost)
     assert_nothing_is_left(cluster)
+
+
+def is_idle(node: Node) -> bool:
+    state = node.state()
+    return state.get("phase") == {"is": "steady"} and not state.get("request")
 
 
 def wait_for_refusals(cluster: Cluster, culprit: Node, reason: str) -> None:
