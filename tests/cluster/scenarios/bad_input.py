@@ -5,13 +5,15 @@ and in the journal. When it is fixed, the node goes on.
 from collections.abc import Callable
 
 from lab import repo
-from lab.fleet import CONFIG, Lab, on
+from lab.fleet import CONFIG, Lab, cycle_paused, on, wait_until_paused
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import always, until
 
 PACKAGES = {"lab-tool": Kind.PLAIN, "lab-big": Kind.BIG}
 PLANS = "/var/lib/lockkeeper-executor/plans"
+PROBE = "/etc/lockkeeper/conf.d/probe.toml"
+STATE = "/var/lib/lockkeeper/state.json"
 # Checks come only when asked for: one of the agent's own would find the archive while it is still whole.
 QUIET = {"strategy": "off", "interval": "10m"}
 
@@ -28,13 +30,29 @@ def scenario(lab: Lab) -> None:
 
     unreadable_ca_file(lab, node)
     lab.wait_updated([node], "2.0", PACKAGES)
+    state_is_lost_in_a_cycle(lab, node)
+
+
+def state_is_lost_in_a_cycle(lab: Lab, node: Node) -> None:
+    """The agent and then the lock each name the step that helps."""
+    node.path(PROBE).unlink()
+    with cycle_paused(node):
+        lab.offer("3.0", {"lab-tool": Kind.PLAIN})
+        wait_until_paused(node)
+        node.script(f"systemctl stop lockkeeperd; : > {STATE}")
+    assert node.run("systemctl", "start", "lockkeeperd.service", check=False).returncode != 0
+    until("the journal has the step", lambda: "then delete that file" in node.journal("-u", "lockkeeperd"), 10)
+    node.script(f"systemctl stop lockkeeperd; rm {STATE}; systemctl start lockkeeperd")
+    until("the old slot is explained", lambda: "`rebootctl unlock`" in str(node.verdicts()), 60, seen=node.explain)
+    node.rebootctl("unlock")
+    lab.wait_updated([node], "3.0", ["lab-tool"])
 
 
 def unreadable_ca_file(lab: Lab, node: Node) -> None:
     """Only root may read a probe's `ca_file`. The probe is not excused: nothing is installed until that is fixed."""
     ca_file = "/etc/lockkeeper/ca.pem"
     node.script(f"install -m 600 /etc/ssl/certs/ca-certificates.crt {ca_file}")
-    node.write("/etc/lockkeeper/conf.d/probe.toml", f'[[probe]]\nname = "shop"\nhttp = "https://127.0.0.1:1/"\nca_file = "{ca_file}"\n')
+    node.write(PROBE, f'[[probe]]\nname = "shop"\nhttp = "https://127.0.0.1:1/"\nca_file = "{ca_file}"\n')
     lab.configure(node)
     refused = f"probe shop cannot be run: cannot read {ca_file}"
     until("the update is refused", lambda: refused in str(node.verdicts()), 60, seen=node.explain)

@@ -148,7 +148,8 @@ pub enum SemaphoreRefusal {
     Halted(Box<GroupHalt>),
     /// Another machine holds or waits for a lock slot under the same node id.
     #[error(
-        "node id {node} is in use by another installation ({name}): two machines share one machine-id"
+        "node id {node} is in use by another installation ({name}): two machines share one machine-id, or this \
+         one has lost its state during a cycle; only in that case, run `rebootctl unlock`"
     )]
     DuplicateNode {
         node: String,
