@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -54,13 +55,14 @@ struct UnitSigns {
     started: BTreeSet<String>,
 }
 
-/// Looks at the services whenever systemd's failures change, and now and then while anything is wrong.
+/// Looks at the services whenever systemd's failures or the settings change, and now and then while anything is wrong.
 pub(super) async fn watch_services(
     bus: zbus::Connection,
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
 ) {
     let (systemd, mut signs) = (Systemd::new(bus.clone()), UnitSigns::default());
+    let mut seen_settings = snapshots.borrow().settings.clone();
     for poll in (0..POLLS_BETWEEN_FULL_LOOKS).cycle() {
         let (is_watching, watches_all, is_due) = {
             let AgentSnapshot { state, settings, service, .. } = &*snapshots.borrow();
@@ -94,7 +96,9 @@ pub(super) async fn watch_services(
             if poll == 0 {
                 signs.restarts = systemd.auto_restart_counts().await.unwrap_or_default();
             }
-            if is_due || signs != before {
+            let settings = snapshots.borrow().settings.clone();
+            if is_due || signs != before || !Arc::ptr_eq(&settings, &seen_settings) {
+                seen_settings = settings;
                 let _ = look_at_services((&bus, &inputs), watches_all, None).await;
             }
         }

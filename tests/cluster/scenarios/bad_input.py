@@ -2,6 +2,7 @@
 and in the journal. When it is fixed, the node goes on.
 """
 
+import time
 from collections.abc import Callable
 
 from lab import repo
@@ -14,6 +15,8 @@ PACKAGES = {"lab-tool": Kind.PLAIN, "lab-big": Kind.BIG}
 PLANS = "/var/lib/lockkeeper-executor/plans"
 PROBE = "/etc/lockkeeper/conf.d/probe.toml"
 STATE = "/var/lib/lockkeeper/state.json"
+# The seconds between the agent's looks at systemd's services.
+SERVICE_POLL = 20
 # Checks come only when asked for: one of the agent's own would find the archive while it is still whole.
 QUIET = {"strategy": "off", "interval": "10m"}
 
@@ -31,6 +34,7 @@ def scenario(lab: Lab) -> None:
     unreadable_ca_file(lab, node)
     lab.wait_updated([node], "2.0", PACKAGES)
     state_is_lost_in_a_cycle(lab, node)
+    first_probe_fails(lab, node)
 
 
 def state_is_lost_in_a_cycle(lab: Lab, node: Node) -> None:
@@ -46,6 +50,23 @@ def state_is_lost_in_a_cycle(lab: Lab, node: Node) -> None:
     until("the old slot is explained", lambda: "`rebootctl unlock`" in str(node.verdicts()), 60, seen=node.explain)
     node.rebootctl("unlock")
     lab.wait_updated([node], "3.0", ["lab-tool"])
+
+
+def first_probe_fails(lab: Lab, node: Node) -> None:
+    """A reload is enough to have it run, although nothing else on this machine needs polling."""
+    node.write("/etc/lockkeeper/conf.d/fleet.toml", "[fleet]\nkeep_majority = true\n")
+    lab.configure(node, interval="10m")
+    node.look()
+    # Until then, the start of the executor is a reason to look.
+    time.sleep(2 * SERVICE_POLL)
+    assert is_healthy(node), node.explain()
+    node.write(PROBE, '[[probe]]\nname = "shop"\ncommand = ["/bin/false"]\n')
+    node.run("systemctl", "reload", "lockkeeperd.service")
+    until("the probe has failed", lambda: not is_healthy(node), 2 * SERVICE_POLL, 2, node.explain)
+
+
+def is_healthy(node: Node) -> bool:
+    return node.rebootctl("healthy", check=False).returncode == 0
 
 
 def unreadable_ca_file(lab: Lab, node: Node) -> None:
