@@ -77,7 +77,7 @@ def unreadable_ca_file(lab: Lab, node: Node) -> None:
     lab.configure(node)
     refused = f"probe shop cannot be run: cannot read {ca_file}"
     until("the update is refused", lambda: refused in str(node.verdicts()), 60, seen=node.explain)
-    assert on(node, "1.0", PACKAGES)
+    assert on(node, "1.0", PACKAGES) and "waits for the next attempt" in str(node.verdicts()), node.verdicts()
     checked, doctor = node.rebootctl("config", "check", check=False), node.rebootctl("doctor", check=False)
     assert checked.returncode == 3 and f"user lockkeeper may not read {ca_file}" in checked.stderr, checked
     assert doctor.returncode == 6 and "file-unusable" in doctor.stdout, doctor

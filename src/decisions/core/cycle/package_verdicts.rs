@@ -29,7 +29,7 @@ pub(super) fn refused_update_verdict(state: &State) -> Option<Verdict> {
         (names, more) => format!(" ({names} and {more} more)"),
     };
     let text = format!(
-        "an update{package_list} is pending, because it could not be installed: {}",
+        "an update{package_list} could not be installed, and waits for the next attempt: {}",
         refused.why
     );
     Some(Verdict::new(VerdictCode::UpdateWaits, text).with_start_time(refused.since))
