@@ -120,7 +120,8 @@ pub fn add_incident_findings(
     for incident in incidents {
         let (severity, step) = (severity_of(incident, own), &incident.step);
         let commands = Vec::from_iter(
-            step.needs_person().then(|| format!("{}  # {}", step.command, step.advice)),
+            step.needs_person()
+                .then(|| format!("{}  # {}", step.command, step.advice.trim_end_matches(", run"))),
         );
         let told =
             |found| DoctorFinding { severity, commands: commands.clone(), is_told: true, ..found };

@@ -80,7 +80,7 @@ def unreadable_ca_file(lab: Lab, node: Node) -> None:
     assert on(node, "1.0", PACKAGES) and "waits for the next attempt" in str(node.verdicts()), node.verdicts()
     checked, doctor = node.rebootctl("config", "check", check=False), node.rebootctl("doctor", check=False)
     assert checked.returncode == 3 and f"user lockkeeper may not read {ca_file}" in checked.stderr, checked
-    assert doctor.returncode == 6 and "file-unusable" in doctor.stdout, doctor
+    assert doctor.returncode == 6 and "file-unusable" in doctor.stdout and ", run\n" not in doctor.stdout, doctor
     node.script(f"chgrp lockkeeper {ca_file}; chmod g+r {ca_file}; rebootctl config check")
 
 
