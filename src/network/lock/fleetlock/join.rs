@@ -53,7 +53,8 @@ impl FromStr for JoinString {
     type Err = JoinStringError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let rest = text.trim().strip_prefix(JOIN_STRING_PREFIX).ok_or(JoinStringError::Prefix)?;
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let rest = text.strip_prefix(JOIN_STRING_PREFIX).ok_or(JoinStringError::Prefix)?;
         let (address, rest) = rest.split_once('/').ok_or(JoinStringError::Incomplete)?;
         let is_fingerprint = |text: &str| is_sha256(text) || text == VERIFIED_BY_CA;
         let (fingerprint, token) = match rest.split_once('/') {
@@ -150,7 +151,7 @@ mod tests {
     fn a_join_string_round_trips_and_its_debug_output_has_no_token() {
         for address in ["hub.example.com:3333", "192.0.2.1:1", "[2001:db8::1]:65535"] {
             let text = join_text(address, TOKEN);
-            let parsed: JoinString = format!(" {text}\r\n").parse().unwrap();
+            let parsed: JoinString = format!("\u{feff} {text}\r\n").parse().unwrap();
             assert_eq!((parsed.address.as_str(), parsed.token.as_str()), (address, TOKEN));
             assert_eq!(parsed.to_string(), text);
             assert!(!format!("{parsed:?}").contains("s3cret"));
