@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use crate::context::ExecutorContext;
 
 /// Logs each resurrected container, and stops it if `workloads.resurrected` says so. Errors are
-/// only logged, because they leave the node no worse off.
+/// only logged, because they leave the node no worse off. The health check repeats this for a slow engine.
 pub(crate) async fn handle_resurrected_containers(
     context: &ExecutorContext,
     record: &WorkloadRecord,
@@ -19,6 +19,7 @@ pub(crate) async fn handle_resurrected_containers(
         record.stopped.iter().map(|stopped| stopped.engine).collect();
     engines.sort_unstable();
     engines.dedup();
+    context.lock_restore_progress().has_silent_engine = false;
     for engine in engines {
         let client = match containers::connect_engine(engine, &context.systemd).await {
             Ok(Some(client)) => client,
@@ -28,6 +29,7 @@ pub(crate) async fn handle_resurrected_containers(
                     "cannot determine which stopped containers {engine} has started again: {}",
                     format_error_chain(&error)
                 );
+                context.lock_restore_progress().has_silent_engine = true;
                 continue;
             }
         };
@@ -36,6 +38,7 @@ pub(crate) async fn handle_resurrected_containers(
         let mode = if record.refreshed { context.resurrected } else { ResurrectedPolicy::Report };
         if let Err(error) = handle_resurrected_on_engine(&client, record, mode).await {
             warn!("{}", format_error_chain(&error));
+            context.lock_restore_progress().has_silent_engine = true;
         }
     }
 }

@@ -36,7 +36,7 @@ use super::{
     observe::observe_with_stop_reasons,
     record_file,
     restore::workloads_to_start,
-    users,
+    resurrected, users,
 };
 use crate::{
     baseline::{self, BaselineReport, BaselineViolation},
@@ -312,6 +312,11 @@ pub(crate) async fn verify_recorded_workloads(
     record: &WorkloadRecord,
 ) -> Result<WorkloadHealth, WorkloadError> {
     let snapshot = observe_with_stop_reasons(context, record).await?;
+    if snapshot.observed.unreachable_engines.is_empty()
+        && context.lock_restore_progress().has_silent_engine
+    {
+        resurrected::handle_resurrected_containers(context, record).await;
+    }
     let failing = snapshot.observed.failure_messages(record);
     let (awaited, missing) = (
         snapshot.observed.starting_workloads(record),
