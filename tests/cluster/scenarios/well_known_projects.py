@@ -9,6 +9,7 @@ from lab.compose_shapes import assert_equal
 from lab.fleet import CONFIG, Lab, each
 from lab.node import Node
 from lab.stand_ins import Registry
+from lab.wait import PATIENCE
 from lab.well_known_projects import PROJECTS
 
 IMAGES = [image for project in PROJECTS for image in project.images]
@@ -34,7 +35,7 @@ def compare(lab: Lab, node: Node, twin: Node, **daemon: object) -> None:
         registry.publish_all(IMAGES, version)
         for project in PROJECTS:
             project.update_by_hand(twin)
-        done = node.run("rebootctl", "apply", "--wait", check=False, timeout=1200)
+        done = node.run("rebootctl", "apply", "--wait", check=False, timeout=1200 * PATIENCE)
         assert done.returncode == 0, (done.stdout, done.stderr, node.explain())
         assert_equal(node, twin)
         schemas = {name: node.read(f"/srv/{name}/schema/schema") for name in MIGRATING}
