@@ -31,8 +31,9 @@ use crate::{
 
 /// The etcd key prefix used in tests.
 pub const PREFIX: &str = "/lockkeeper/v1";
-/// How long a queue ticket survives in tests after its waiter stops renewing it.
-pub const TICKET_TTL: Duration = Duration::from_secs(1);
+/// How long a queue ticket survives in tests after its waiter stops renewing it. On a busy host, a
+/// shorter one expires for live waiters too, and so changes their order.
+const TICKET_TTL: Duration = Duration::from_secs(5);
 
 /// A fresh lock store for one test.
 pub enum Bench {
