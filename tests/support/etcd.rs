@@ -177,6 +177,15 @@ impl Cluster {
         let address = allocate_address();
         let peer = format!("http://{address}:{PEER_PORT}");
         let client = self.client().await;
+        // A new member exits if the cluster has not yet agreed on its version.
+        eventually("the cluster has a version", || async {
+            self.members[0]
+                .http_get("/version")
+                .await
+                .contains(r#""etcdcluster":"3."#)
+                .then_some(())
+        })
+        .await;
         // etcd rejects membership changes until its members have been connected for a few seconds.
         eventually("a learner may be added", || async {
             let options = etcd_client::MemberAddOptions::new().with_is_learner();
@@ -238,7 +247,7 @@ impl Cluster {
 
     /// Returns the sum of a member's Prometheus metrics whose lines start with `name`.
     pub async fn metric(&self, index: usize, name: &str) -> f64 {
-        let text = self.members[index].metrics().await;
+        let text = self.members[index].http_get("/metrics").await;
         let values = text.lines().filter(|l| l.starts_with(name));
         values.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     }
@@ -330,11 +339,11 @@ impl Member {
         Some(status.header()?.member_id() == status.leader())
     }
 
-    async fn metrics(&self) -> String {
+    async fn http_get(&self, path: &str) -> String {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let to = (self.address.as_str(), self.admin_port());
         let mut stream = tokio::net::TcpStream::connect(to).await.unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         text
