@@ -22,7 +22,11 @@ pub mod unit_files;
 mod units;
 pub mod update_link;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
 
 use lockkeeper_api::error::is_dbus_error_named;
 use lockkeeper_core::{error::format_error_chain, health::Evidence};
@@ -36,6 +40,8 @@ use proxies::PropertiesProxy;
 pub struct Systemd {
     bus: zbus::Connection,
     runtime_dir: Option<PathBuf>,
+    /// The units that [`Self::keep_unit_loaded`] has been called for.
+    kept_units: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// A request to systemd or logind failed.
@@ -57,14 +63,14 @@ impl Systemd {
     /// Creates a client for the system's service manager. `bus` must be the system bus.
     #[must_use]
     pub fn new(bus: zbus::Connection) -> Self {
-        Self { bus, runtime_dir: None }
+        Self { bus, runtime_dir: None, kept_units: Arc::default() }
     }
 
     /// Creates a client for a user's service manager, from the user's bus and runtime directory
     /// (`/run/user/1000`).
     #[must_use]
     pub fn for_user(bus: zbus::Connection, runtime_dir: PathBuf) -> Self {
-        Self { bus, runtime_dir: Some(runtime_dir) }
+        Self { bus, runtime_dir: Some(runtime_dir), kept_units: Arc::default() }
     }
 
     /// Returns the user's runtime directory, or `None` for the system's service manager.

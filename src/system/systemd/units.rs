@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::SocketAddr,
+    sync::PoisonError,
 };
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -104,7 +105,13 @@ impl Systemd {
 
     /// Keeps a unit loaded until this connection closes. systemd unloads an inactive unit that
     /// nothing refers to, and then forgets which of its conditions was false.
+    ///
+    /// Each unit is referenced only once. Older systemd, such as 247, miscounts a second reference:
+    /// after a `daemon-reload`, PID 1 then crashes when this connection closes.
     pub async fn keep_unit_loaded(&self, name: &str) -> Result<(), SystemdError> {
+        if !self.kept_units.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned()) {
+            return Ok(());
+        }
         self.manager_proxy()
             .await?
             .ref_unit(name)

@@ -68,6 +68,9 @@ def scenario(lab: Lab) -> None:
     assert all(pids(node).values()), pids(node)
     assert node.boot_id == boot, "it rebooted"
     node.rebootctl("resume")
+    # Old systemd crashes at the reboot below if both cycles have referenced this unit.
+    references = node.script("systemctl show --property=Refs --value lab-by-hand.service").split()
+    assert len(references) <= 1, references
 
     node.write("/etc/systemd/system/docker.service.d/lab.conf", f"[Service]\n{PRELOAD}")
     node.script("systemctl daemon-reload; systemctl restart docker.service")
