@@ -52,6 +52,9 @@ pub struct WorkloadRecord {
     /// Containers that existed but were not running.
     #[serde(default)]
     pub stopped: Vec<StoppedContainer>,
+    /// The engines that have not yet told which of the `stopped` containers they have started again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub silent_engines: BTreeSet<ContainerEngine>,
     /// Warnings about restore settings that were invalid or unreadable.
     #[serde(default)]
     #[serde(rename = "doubts")]
@@ -234,6 +237,7 @@ impl WorkloadRecord {
                 })
                 .collect(),
             stopped: Vec::new(),
+            silent_engines: BTreeSet::new(),
             warnings,
             refreshed: false,
             users: BTreeMap::new(),

@@ -36,8 +36,6 @@ pub(super) struct RestoreProgress {
     pub(super) down: BTreeSet<String>,
     /// When the first restore pass over all workloads finished.
     pub(super) restored_at: Option<Timestamp>,
-    /// An engine has not yet told which stopped containers it has started again.
-    pub(super) has_silent_engine: bool,
     /// The plan that has been rolled back in this cycle and this boot.
     pub(super) rollback: Option<PlanId>,
     /// The main process of each service when that rollback began.

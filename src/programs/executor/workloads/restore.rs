@@ -133,7 +133,8 @@ pub(crate) async fn restore_recorded_workloads(
         snapshot = observe_with_stop_reasons(context, record).await?;
     }
     log_removed_workloads(record, &snapshot.observed);
-    resurrected::handle_resurrected_containers(context, record).await;
+    let engines = record.stopped.iter().map(|stopped| stopped.engine).collect();
+    resurrected::handle_resurrected_containers(context, record, &engines).await;
     // Restore users' workloads concurrently with the system's, whose units they may need.
     let own = async {
         let started = start_workloads_with_retries(context, record, snapshot).await?;

@@ -312,10 +312,8 @@ pub(crate) async fn verify_recorded_workloads(
     record: &WorkloadRecord,
 ) -> Result<WorkloadHealth, WorkloadError> {
     let snapshot = observe_with_stop_reasons(context, record).await?;
-    if snapshot.observed.unreachable_engines.is_empty()
-        && context.lock_restore_progress().has_silent_engine
-    {
-        resurrected::handle_resurrected_containers(context, record).await;
+    if snapshot.observed.unreachable_engines.is_empty() {
+        resurrected::handle_resurrected_containers(context, record, &record.silent_engines).await;
     }
     let failing = snapshot.observed.failure_messages(record);
     let (awaited, missing) = (
