@@ -26,9 +26,13 @@ pub enum StateFileError {
         path: PathBuf,
         source: io::Error,
     },
-    /// The file is not valid JSON of the expected shape.
-    #[error("{path} is damaged")]
-    Damaged { path: PathBuf, source: serde_json::Error },
+    /// The file is not valid JSON of the expected shape. It is not taken as missing, because the
+    /// machine may be in the middle of an update.
+    #[error(
+        "{path} is damaged ({why}): see that this machine works, then delete that file to go on \
+         without what it recorded"
+    )]
+    Damaged { path: PathBuf, why: serde_json::Error },
     /// A newer lockkeeper wrote the file. It is rejected, because guessing at its meaning could
     /// lose data.
     #[error(
@@ -56,7 +60,7 @@ fn state_file_io_error(
 /// The document must have a numeric `schema` field at the top level, see [`read_state_file`].
 pub fn write_state_file<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
-        .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
+        .map_err(|why| StateFileError::Damaged { path: path.to_owned(), why })?;
     text.push(b'\n');
     replace_file_atomically(path, &text, 0o640).map_err(state_file_io_error("write", path))
 }
@@ -68,7 +72,7 @@ pub fn write_state_file_in_place<T: Serialize>(
     document: &T,
 ) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
-        .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
+        .map_err(|why| StateFileError::Damaged { path: path.to_owned(), why })?;
     text.push(b'\n');
     write_spare_and_swap(path, text).map_err(state_file_io_error("write", path))
 }
@@ -165,7 +169,7 @@ pub fn read_state_file<T: DeserializeOwned>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(state_file_io_error("read", path)(error)),
     };
-    let damaged = |source| StateFileError::Damaged { path: path.to_owned(), source };
+    let damaged = |why| StateFileError::Damaged { path: path.to_owned(), why };
     let header: SchemaHeader = serde_json::from_slice(&text).map_err(damaged)?;
     if header.schema > u64::from(newest) {
         return Err(StateFileError::NewerSchema {
@@ -361,7 +365,7 @@ mod tests {
         {
             fs::write(&path, text).unwrap();
             let error = read_state_file::<TestDocument>(&path, 2).unwrap_err();
-            assert!(matches!(error, StateFileError::Damaged { .. }), "{text}: {error:?}");
+            assert!(error.to_string().contains("then delete that file"), "{text}: {error:?}");
         }
     }
 

@@ -1,7 +1,5 @@
 //! The agent's fatal errors, which prevent it from starting or make it exit.
 
-use std::path::PathBuf;
-
 use lockkeeper_config as config;
 use lockkeeper_core::cycle::invariants::InvariantViolation;
 use lockkeeper_host::{node::NodeError, state_file::StateFileError};
@@ -14,13 +12,6 @@ pub enum AgentError {
     Config(#[source] config::ConfigErrors),
     #[error("the agent's state cannot be read or written")]
     State(#[from] StateFileError),
-    /// The agent does not start afresh by itself, because the machine may be in the middle of an update.
-    #[error(
-        "{} is damaged ({why}): see that this machine works, then delete that file, which starts the agent like a \
-         new installation",
-        path.display()
-    )]
-    DamagedState { path: PathBuf, why: serde_json::Error },
     #[error("this machine's identity cannot be read")]
     Node(#[from] NodeError),
     #[error("the boot id cannot be read")]

@@ -13,10 +13,7 @@ use lockkeeper_core::{
     error::format_error_chain,
     time::{BootId, Now},
 };
-use lockkeeper_host::{
-    node,
-    state_file::{self, StateFileError},
-};
+use lockkeeper_host::{node, state_file};
 use lockkeeper_lock::{SlotStore, configured, fleetlock};
 use tracing::warn;
 
@@ -40,11 +37,7 @@ pub(super) async fn load_agent_state(
     let stored = state_file::read_state_file::<State>(
         &dir.join(AGENT_STATE_FILE_NAME),
         AGENT_STATE_SCHEMA_VERSION,
-    )
-    .map_err(|error| match error {
-        StateFileError::Damaged { path, source } => AgentError::DamagedState { path, why: source },
-        other => other.into(),
-    })?;
+    )?;
     if let Some(template) = &stored
         && determine_state_file_origin(template, &startup.fingerprint, boot)
             == Some(StateFileOrigin::AnotherMachine)
