@@ -33,7 +33,7 @@ pub fn check_convergence(
         }
         if world.fingerprint() == before {
             world.check_no_node_is_stuck()?;
-            if !try_admin_repair(&mut world, setup)? {
+            if !try_admin_repair(&mut world, setup)? && !world.pass_reboot_interval() {
                 world.check_converged(setup)?;
                 converging.extend(trail);
                 return Ok(());

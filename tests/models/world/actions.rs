@@ -246,6 +246,19 @@ impl World {
         Ok(true)
     }
 
+    /// Lets the minimum interval between two automatic reboots pass, which no tick does: the clocks
+    /// of a normalized world stand still. Returns whether that has changed anything.
+    pub fn pass_reboot_interval(&mut self) -> bool {
+        let before = self.fingerprint();
+        for n in 0..self.nodes.len() {
+            if let Some(last) = &mut Rc::make_mut(&mut self.node_mut(n).agent.state).reboots.last {
+                last.boot = builders::boot(0);
+                last.at.wall = builders::wall(0);
+            }
+        }
+        self.fingerprint() != before
+    }
+
     pub(super) fn replace_policy(
         &mut self,
         setup: &WorldConfig,
