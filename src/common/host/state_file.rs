@@ -59,10 +59,9 @@ fn state_file_io_error(
 ///
 /// The document must have a numeric `schema` field at the top level, see [`read_state_file`].
 pub fn write_state_file<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
-    let mut text = serde_json::to_vec_pretty(document)
-        .map_err(|why| StateFileError::Damaged { path: path.to_owned(), why })?;
-    text.push(b'\n');
-    replace_file_atomically(path, &text, 0o640).map_err(state_file_io_error("write", path))
+    serialize_document(document)
+        .and_then(|text| replace_file_atomically(path, &text, 0o640))
+        .map_err(state_file_io_error("write", path))
 }
 
 /// Writes a document that changes often and must stay writable on a full disk. Each version
@@ -71,10 +70,15 @@ pub fn write_state_file_in_place<T: Serialize>(
     path: &Path,
     document: &T,
 ) -> Result<(), StateFileError> {
-    let mut text = serde_json::to_vec_pretty(document)
-        .map_err(|why| StateFileError::Damaged { path: path.to_owned(), why })?;
+    serialize_document(document)
+        .and_then(|text| write_spare_and_swap(path, text))
+        .map_err(state_file_io_error("write", path))
+}
+
+fn serialize_document<T: Serialize>(document: &T) -> io::Result<Vec<u8>> {
+    let mut text = serde_json::to_vec_pretty(document)?;
     text.push(b'\n');
-    write_spare_and_swap(path, text).map_err(state_file_io_error("write", path))
+    Ok(text)
 }
 
 /// A spare file is padded to twice the document's size, and at least to this size, so that the
@@ -257,7 +261,10 @@ pub fn fsync_parent_dir(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
+    use std::{
+        ffi::OsStr,
+        os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    };
 
     use serde::Deserialize;
 
@@ -341,8 +348,15 @@ mod tests {
         write_state_file(&path, &sample_document("old")).unwrap();
         // A directory in place of the temporary file makes the write fail.
         fs::create_dir(temporary_path_for_atomic_write(&path)).unwrap();
-        let error = write_state_file(&path, &sample_document("new")).unwrap_err();
-        assert!(matches!(error, StateFileError::Io { action: "write", .. }), "{error:?}");
+        let not_utf8 = Path::new(OsStr::from_bytes(b"\xff"));
+        for written in [
+            write_state_file(&path, &sample_document("new")),
+            write_state_file(&path, &not_utf8),
+            write_state_file_in_place(&path, &not_utf8),
+        ] {
+            let error = written.unwrap_err();
+            assert!(matches!(error, StateFileError::Io { action: "write", .. }), "{error:?}");
+        }
         assert_eq!(read_document(&path), sample_document("old"));
     }
 
@@ -365,6 +379,7 @@ mod tests {
         {
             fs::write(&path, text).unwrap();
             let error = read_state_file::<TestDocument>(&path, 2).unwrap_err();
+            assert!(matches!(error, StateFileError::Damaged { .. }), "{text}: {error:?}");
             assert!(error.to_string().contains("then delete that file"), "{text}: {error:?}");
         }
     }
