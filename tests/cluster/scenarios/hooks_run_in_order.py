@@ -45,6 +45,8 @@ def scenario(lab: Lab) -> None:
     refused(node, "hook pre-lock/10-never took longer than 1 s")
     assert order(node) == [], order(node)
     assert "sleep 600" not in node.script("ps ax"), "it is still running"
+    node.write("/etc/lockkeeper/hooks.d/pre-lock/10-never", NEVER.replace("\n", "\r\n"), 0o755)
+    refused(node, "CRLF line endings")
     node.path("/etc/lockkeeper/hooks.d/pre-lock/10-never").unlink()
 
     refused(node, "hook pre-apply/60-no failed with exit status 3: “the pool does not answer”")

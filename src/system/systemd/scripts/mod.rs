@@ -100,7 +100,9 @@ impl fmt::Display for ScriptExit {
                     text::format_duration(*limit, DurationPrecision::Seconds)
                 )
             }
-            Self::ExecFailed => f.write_str("cannot be executed"),
+            Self::ExecFailed => f.write_str(
+                "cannot be executed (look for a missing interpreter, or CRLF line endings)",
+            ),
             Self::Stopped => f.write_str("was stopped"),
         }
     }
@@ -227,6 +229,6 @@ mod tests {
             "took longer than 1.500 s"
         );
         assert_eq!(message(ScriptExit::Signal(9), "").unwrap(), "was ended by signal 9");
-        assert_eq!(message(ScriptExit::ExecFailed, "").unwrap(), "cannot be executed");
+        assert!(message(ScriptExit::ExecFailed, "").unwrap().starts_with("cannot be executed ("));
     }
 }
