@@ -36,6 +36,9 @@ pub enum CliError {
     /// The agent cannot be reached.
     #[error("the agent cannot be reached: {0}; is it running? (systemctl status lockkeeperd)")]
     Agent(String),
+    /// The agent cannot be reached, on a machine where `rebootctl leave` has stopped it.
+    #[error("the agent is stopped: this machine has left its fleet, until `rebootctl join`")]
+    HasLeft,
     /// The lock store is unreachable or unusable.
     #[error("{}", sanitize_to_one_line(.0))]
     Store(String),
@@ -77,7 +80,7 @@ impl CliError {
             Self::Config(text) => Self::Config(map(&text)),
             Self::Agent(text) => Self::Agent(map(&text)),
             Self::Store(text) => Self::Store(map(&text)),
-            Self::Output(error) => Self::Output(error),
+            Self::HasLeft | Self::Output(_) => self,
         }
     }
 
@@ -92,7 +95,7 @@ impl CliError {
         match self {
             Self::Failed(_) | Self::Output(_) => 1,
             Self::Config(_) => 3,
-            Self::Agent(_) => 4,
+            Self::Agent(_) | Self::HasLeft => 4,
             Self::Store(_) => 5,
         }
     }

@@ -33,10 +33,13 @@ mod terminal;
 mod values;
 pub mod windows;
 
+use std::path::Path;
+
 pub use args::Args;
 pub use error::CliError;
 pub use help::parse_args;
 pub use output::format_for_terminal;
+use setup::left::has_left_fleet;
 
 /// Runs one command and returns its exit code.
 ///
@@ -45,5 +48,8 @@ pub use output::format_for_terminal;
 /// [`CliError::exit_code`]; [`error`] lists the codes.
 pub async fn run_cli(args: Args) -> Result<u8, CliError> {
     args.layout.activate();
-    commands::dispatch_subcommand(args).await
+    commands::dispatch_subcommand(args).await.map_err(|error| match error {
+        CliError::Agent(_) if has_left_fleet(Path::new("/")) => CliError::HasLeft,
+        error => error,
+    })
 }

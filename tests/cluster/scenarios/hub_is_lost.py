@@ -141,6 +141,8 @@ def come_and_go(lab: Lab, webs: list[Node], hub: Node) -> None:
     assert "released the slot" in admin.rebootctl("forget", dead.name).stdout
     leaving.rebootctl("leave")
     assert "has left its fleet" in leaving.rebootctl("status", "--brief", check=False).stdout
+    asked = leaving.rebootctl("status", check=False)
+    assert asked.returncode == 4 and "has left its fleet" in asked.stderr, asked
     leaving.run("systemctl", "start", "lockkeeperd.service")
     leaving.look()
     assert leaving.status()["strategy"] == "off" and [one["name"] for one in hubs.status(hub)["machines"]] == [admin.name]
