@@ -2,6 +2,7 @@
 //! print the effective settings.
 
 use std::{
+    fs,
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -107,6 +108,9 @@ pub fn run_config_command(
                     Err(errors) => print_config_errors(errors, err),
                 };
             }
+            if args.file.is_none() {
+                print_misnamed_drop_ins(root, out)?;
+            }
             print_config_check_result(&loaded, agent.as_ref(), out, err)
         }
         ConfigCommand::Show(args) => match config::load_config(root) {
@@ -119,6 +123,15 @@ pub fn run_config_command(
             Err(errors) => print_config_errors(&errors, err),
         },
     }
+}
+
+/// Names the `.conf` files among the drop-ins. Most other programs read those, and lockkeeper does not.
+fn print_misnamed_drop_ins(root: &Path, out: &mut dyn Write) -> io::Result<()> {
+    let entries = fs::read_dir(root.join("etc/lockkeeper/conf.d")).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "conf"))
+        .try_for_each(|path| writeln!(out, "{}: ignored; name it *.toml", path.display()))
 }
 
 /// Prints the configuration errors, one per line, and their count. Returns the exit code.

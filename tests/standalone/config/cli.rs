@@ -70,6 +70,18 @@ fn check_accepts_and_summarizes_a_valid_configuration() {
 }
 
 #[test]
+fn check_names_a_conf_file_that_is_not_read() {
+    let machine = TestRoot::new(&[
+        ("etc/lockkeeper/conf.d/50-own.conf", NIGHT_WINDOW_CONFIG),
+        ("etc/lockkeeper/conf.d/50-own.toml.bak", NIGHT_WINDOW_CONFIG),
+    ]);
+    let output = run_config(&machine, "check");
+    let ignored: Vec<_> = output.stdout.lines().filter(|line| line.contains("50-own")).collect();
+    assert_eq!(ignored, ["/etc/lockkeeper/conf.d/50-own.conf: ignored; name it *.toml"]);
+    assert_eq!(output.code, 0);
+}
+
+#[test]
 fn overridden_keys_are_reported() {
     let drop_in = "etc/lockkeeper/conf.d/20-migrated.toml";
     let machine = TestRoot::new(&[
