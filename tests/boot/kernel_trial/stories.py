@@ -106,7 +106,15 @@ def installed_by_hand(guest: Guest) -> None:
     assert halt.startswith(f"kernel {guest.new.release} failed its trial"), halt
     guest.run("rebootctl check")
     assert "kernel-failed" in steps.explain(guest), steps.explain(guest)
-    assert steps.installed_version(guest, guest.new.package) and steps.read_pin(guest)
+    version = steps.installed_version(guest, guest.new.package)
+    assert version and steps.read_pin(guest)
+
+    # Lifting a quarantine allows the kernel too, and says so if the executor cannot be asked to.
+    guest.run(f"rebootctl quarantine add {guest.new.package}={version} --reason 'it panics'")
+    guest.run("systemctl mask --runtime --now lockkeeper-executor.service")
+    status, output = guest.attempt(f"rebootctl quarantine lift {guest.new.package} 2>&1")
+    assert status == 1 and "a failed kernel needs `rebootctl allow" in output, (status, output)
+    guest.run("systemctl unmask --runtime lockkeeper-executor.service")
 
     steps.publish(guest, guest.old)
     guest.run(f"rebootctl check && rebootctl allow {guest.new.package} && rebootctl resume")
