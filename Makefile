@@ -28,9 +28,11 @@ SOURCES := Cargo.toml Cargo.lock scripts/install $(shell find src units -type f)
 DEB_SOURCES := $(SOURCES) $(wildcard *.md docs/* docs/man/* docs/design/*) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
 	debian/changelog debian/control debian/copyright debian/rules debian/source/format scripts/crates
-# sudo would drop the lab's settings, and the places of the user's Rust.
-KEPT := $(shell echo CARGO_HOME RUSTUP_HOME $(filter LOCKKEEPER_%,$(.VARIABLES)) | tr ' ' ,)
-SUDO := $(if $(filter-out 0,$(shell id -u)),sudo --preserve-env=$(KEPT))
+# sudo would drop the settings of the build and of the tests, and the places of the user's Rust.
+KEPT := CARGO_HOME RUSTUP_HOME CARGO_TARGET_DIR PROFILE LOCKKEEPER_ETCD $(filter LOCKKEEPER_% LOCK_FAULTS_%,$(.VARIABLES))
+SUDO := $(if $(filter-out 0,$(shell id -u)),sudo --preserve-env=$(shell echo $(KEPT) | tr ' ' ,))
+# Root may have no Rust, and must not own the build. So only the test programs run as root.
+TEST_AS_ROOT = cargo test --locked --config 'target."cfg(unix)".runner = "$(SUDO) env"'
 CARGO_TARGET_DIR ?= target
 BIN_DIR := $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)
 BINS := $(addprefix $(BIN_DIR)/,lockkeeperd lockkeeper-executor lockkeeper-hub rebootctl)
@@ -240,12 +242,12 @@ test-models: needs-build
 
 ## test-lock-faults: a thousand rounds of the lock while etcd members fail; needs an idle machine
 test-lock-faults: needs-test-system
-	$(SUDO) env "PATH=$$PATH" cargo test --locked --test lock_faults
+	$(TEST_AS_ROOT) --test lock_faults
 
 ## test-newer-etcd: the lock and the hub with the etcd of Debian 13
 test-newer-etcd: needs-test-system
-	etcd=$$($(SUDO) scripts/fetch-etcd trixie); $(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$etcd" \
-		cargo test --locked --test servers --test lock_faults -- --skip alerts:: --skip balancer:: --skip migrate::
+	etcd=$$($(SUDO) scripts/fetch-etcd trixie); LOCKKEEPER_ETCD=$$etcd \
+		$(TEST_AS_ROOT) --test servers --test lock_faults -- --skip alerts:: --skip balancer:: --skip migrate::
 
 ## test-newer-apt: packages with the apt and dpkg of Debian 13
 test-newer-apt: needs-test-system

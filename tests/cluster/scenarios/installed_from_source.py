@@ -22,6 +22,7 @@ from lab.wait import until
 PACKAGES = Lab.SET | {"lab-slow": Kind.SLOW}
 PROGRAMS = ["lockkeeperd", "lockkeeper-executor", "lockkeeper-hub", "rebootctl"]
 SOURCES = ["Cargo.toml", "Cargo.lock", "src", "benches", "debian", "scripts/install", "units"]
+AS_USER = REPOSITORY / "scripts/as-user"
 CHECKOUT = "/usr/src/lockkeeper"
 MOTD = "/etc/update-motd.d/95-lockkeeper"
 # The probe shows that the executor finds rebootctl.
@@ -66,15 +67,24 @@ def scenario(lab: Lab) -> None:
     keeps_the_files_of_others(lab, node)
 
 
+def build_directory(lab: Lab) -> Path:
+    """A directory that the commands of AS_USER can write."""
+    directory, owner = lab.dir / "build", REPOSITORY.stat()
+    directory.mkdir()
+    os.chown(directory, owner.st_uid, owner.st_gid)
+    return directory
+
+
 def clone_and_build(lab: Lab) -> Path:
     """The clone, with its programs in its own `target`."""
-    clone, target = lab.dir / "clone", lab.dir / "target"
-    command("git", "-c", f"safe.directory={REPOSITORY}/.git", "clone", "--quiet", f"file://{REPOSITORY}", clone, timeout=300)
+    work = build_directory(lab)
+    clone, target = work / "clone", work / "target"
+    command(AS_USER, "git", "clone", "--quiet", f"file://{REPOSITORY}", clone, timeout=300)
     options = []
     if cache := os.environ.get("CARGO_TARGET_DIR"):
         target = REPOSITORY / cache
         options = match_cache(clone)
-    built = command("make", "build", f"PROFILE={profile()}", f"CARGO_TARGET_DIR={target}", *options, cwd=clone, timeout=7200)
+    built = command(AS_USER, "make", "build", f"PROFILE={profile()}", f"CARGO_TARGET_DIR={target}", *options, cwd=clone, timeout=7200)
     lab.say(f"`make build` compiled {built.stderr.count('Compiling ')} crates with the profile {profile()}")
     directory = "debug" if profile() == "dev" else profile()
     (clone / "target" / directory).mkdir(parents=True)
@@ -85,14 +95,14 @@ def clone_and_build(lab: Lab) -> Path:
 
 def match_cache(clone: Path) -> list[str]:
     """Gives the clone this checkout's file times, and returns make's options for its compiler flags. cargo compares both."""
-    changed = command("git", "status", "--porcelain", "--", *SOURCES, cwd=REPOSITORY).stdout
+    changed = command(AS_USER, "git", "status", "--porcelain", "--", *SOURCES, cwd=REPOSITORY).stdout
     assert not changed, f"the cache would mix two versions: commit these files, or unset CARGO_TARGET_DIR\n{changed}"
-    for name in command("git", "ls-files", *SOURCES, cwd=clone).stdout.splitlines():
+    for name in command(AS_USER, "git", "ls-files", *SOURCES, cwd=clone).stdout.splitlines():
         shutil.copystat(REPOSITORY / name, clone / name, follow_symlinks=False)
     # rebootctl's build script also watches these directories.
     for directory in filter(Path.is_dir, (clone / "units").rglob("*")):
         shutil.copystat(REPOSITORY / directory.relative_to(clone), directory)
-    flags = command("debian/rules", "--no-print-directory", "flags", f"PROFILE={profile()}", cwd=REPOSITORY).stdout.splitlines()
+    flags = command(AS_USER, "debian/rules", "--no-print-directory", "flags", f"PROFILE={profile()}", cwd=REPOSITORY).stdout.splitlines()
     return [flag.replace("FLAGS=", "_FLAGS=", 1) for flag in flags]
 
 

@@ -14,6 +14,7 @@ from lab.fleet import CONFIG, Lab, on
 from lab.host import command
 from lab.node import Node
 from lab.wait import until
+from scenarios.installed_from_source import AS_USER, build_directory
 
 BIN = "/home/admin/.cargo/bin"
 INSTALLED = "/usr/local/libexec/lockkeeper"
@@ -55,15 +56,15 @@ def scenario(lab: Lab) -> None:
 
 def cargo_install(lab: Lab) -> Path:
     """Returns the directory with the programs."""
-    root, environment = lab.dir / "cargo", dict(os.environ)
+    root, environment = build_directory(lab), dict(os.environ)
     if cache := environment.get("CARGO_TARGET_DIR"):
         environment["CARGO_TARGET_DIR"] = str(REPOSITORY / cache)
         # The cache serves only builds with its compiler flags.
-        flags = command("debian/rules", "--no-print-directory", "flags", "PROFILE=dev", cwd=REPOSITORY).stdout.splitlines()
-        environment = dict(flag.split("=", 1) for flag in flags) | environment
+        flags = command(AS_USER, "debian/rules", "--no-print-directory", "flags", "PROFILE=dev", cwd=REPOSITORY).stdout
+        environment = dict(flag.split("=", 1) for flag in flags.splitlines()) | environment
     lab.say("running `cargo install`")
     arguments = ["--debug", "--locked", "--root", root, "--git", f"file://{REPOSITORY}", "lockkeeper"]
-    built = command("cargo", "install", *arguments, cwd=lab.dir, env=environment, timeout=7200)
+    built = command(AS_USER, "cargo", "install", *arguments, cwd=lab.dir, env=environment, timeout=7200)
     lab.say(f"`cargo install` compiled {built.stderr.count('Compiling ')} crates")
     return root / "bin"
 
