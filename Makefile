@@ -47,6 +47,10 @@ needs-%:
 released-%:
 	scripts/released-package $*
 
+# A benchmark's program. It gets the flags of the other programs, and so reuses their libraries.
+example-%: needs-build
+	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR) LOCKKEEPER_EXAMPLE=$* debian/rules programs
+
 ##@ Everyday
 
 ## demo: three machines, in containers on this one, update themselves and stop a bad version
@@ -320,16 +324,15 @@ bench-outage: needs-lab $(DEB)
 	$(SUDO) benches/outage --deb $(DEB)
 
 ## bench-lock: the lock in etcd, compared with the least that etcd can do
-bench-lock: needs-bench-lock $(BINS)
-	cargo run --release --locked --example lock -- $(BIN_DIR)/rebootctl
+bench-lock: needs-bench-lock $(BINS) example-lock
+	$(CARGO_TARGET_DIR)/release/examples/lock $(BIN_DIR)/rebootctl
 
 ## bench-page: the hub's page for 10,000 machines
 bench-page: needs-bench-page $(HUB_DEB)
 	benches/page --deb $(HUB_DEB)
 
 ## bench-hub: up to 10,000 machines that wait at one hub, with both stores
-bench-hub: needs-lab $(HUB_DEB)
-	cargo build --release --locked --example hub-clients
+bench-hub: needs-lab $(HUB_DEB) example-hub-clients
 	$(SUDO) benches/hub --deb $(DEB) --clients $(CARGO_TARGET_DIR)/release/examples/hub-clients
 
 ## bench-restore: how long containers are down for a reboot and for a new image, compared with Docker and Compose
