@@ -131,6 +131,8 @@ impl Package {
         let version = self.version.replace(':', "-");
         let deb = dir.join(format!("{}_{version}_{}.deb", self.name, self.arch));
         run(Command::new("dpkg-deb")
+            // `scripts/test-env` lowers it, and a test depends on the package's size.
+            .env_remove("DPKG_DEB_COMPRESSOR_LEVEL")
             .args(["--root-owner-group", if self.is_xz { "-Zxz" } else { "-Znone" }, "-b"])
             .arg(tree.path())
             .arg(&deb));
