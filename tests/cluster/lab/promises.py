@@ -19,6 +19,12 @@ class Promise:
     seen: str
 
 
+def lock_is_open(text: str, slots: dict) -> Promise:
+    """The group's lock has neither a holder nor a halt; otherwise its whole record is shown."""
+    kept = not slots["holders"] and not slots.get("halt")
+    return Promise(text, kept, "no holder, and no halt" if kept else str(slots))
+
+
 def judge(lab: Lab, nodes: list[Machine], observer: Observer, version: str, packages: Iterable[str]) -> list[Promise]:
     """All promises of an update that needs one reboot a node."""
     packages = list(packages)
@@ -34,7 +40,11 @@ def judge(lab: Lab, nodes: list[Machine], observer: Observer, version: str, pack
             all(found == dict.fromkeys(packages, version) for found in versions.values()),
             "; ".join(f"{name}: {', '.join(f'{p} {v}' for p, v in found.items())}" for name, found in versions.items()),
         ),
-        Promise("each node rebooted exactly once (boot id)", set(boots.values()) == {1}, str(boots)),
+        Promise(
+            "each node rebooted exactly once (boot id)",
+            set(boots.values()) == {1},
+            "; ".join(f"{name}: {count}" for name, count in boots.items()),
+        ),
         Promise(
             "never two nodes down or draining at once",
             not observer.violations and looks > 0,
@@ -46,7 +56,7 @@ def judge(lab: Lab, nodes: list[Machine], observer: Observer, version: str, pack
             not any(missing.values()),
             "; ".join(f"{name}: not running: {', '.join(gone) or 'none'}" for name, gone in missing.items()),
         ),
-        Promise("the slot is free", not slots["holders"] and not slots.get("halt"), str(slots)),
+        lock_is_open("the slot is free", slots),
         Promise("the queue is empty", not queue, f"{len(queue)} waiting"),
     ]
 
@@ -65,5 +75,5 @@ def judge_bad_version(lab: Lab, nodes: list[Machine], observer: Observer, packag
             set(found.values()) == {(good, "active")},
             "; ".join(f"{name}: {version}, {state}" for name, (version, state) in found.items()),
         ),
-        Promise("the slot is free, and other updates can go on", not slots["holders"] and not slots.get("halt"), str(slots)),
+        lock_is_open("the slot is free, and other updates can go on", slots),
     ]
