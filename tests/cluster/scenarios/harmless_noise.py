@@ -56,7 +56,7 @@ CONTAINERS = [
     "docker run --network=none --name runner web /bin/idle",
     "docker run --network=none --name web-old --restart=unless-stopped web /bin/idle",
     "docker run --network=none --name app-web-3f2a91 --restart=always web /bin/idle",
-    "docker run --network=none --name slow --health-interval=1s --health-retries=1 --health-start-period=60s "
+    "docker run --network=none --name slow --health-start-interval=1s --health-retries=1 --health-start-period=60s "
     "--health-cmd 'test -e /tmp/ok' web /bin/sh -c 'rm -f /tmp/ok; busybox sleep 5; echo > /tmp/ok; exec /bin/idle'",
     # Its address is given to another container at boot.
     "docker run --network=lan --ip=10.99.0.2 --name dns web /bin/idle",
