@@ -105,7 +105,7 @@ impl EngineClient {
         Ok(all)
     }
 
-    /// Lists the containers in any state, sorted by name.
+    /// Lists the containers that are neither dead nor being removed, sorted by name.
     pub async fn list_containers(&self) -> Result<Vec<Container>, ContainerError> {
         let states = ["created", "exited", "paused", "running", "restarting"];
         // Podman does not know the last state.

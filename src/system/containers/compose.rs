@@ -16,14 +16,16 @@ use lockkeeper_systemd::{
     oneshot::OneshotError,
     scripts::{self, ScriptFailure, ScriptResult, ScriptSpec},
 };
-use lockkeeper_workloads::container_images::compose::{
-    ComposeProject, ComposeStyle, name_before_interrupted_recreation,
+use lockkeeper_workloads::{
+    container_images::compose::{ComposeProject, ComposeStyle, name_before_interrupted_recreation},
+    record::ContainerEngine,
 };
+use tracing::warn;
 use zbus::Connection;
 
 use super::{
     client::EngineClient, compose_approval::Approvals, compose_files::ProjectFiles,
-    error::ContainerError, images::DOCKER_CLI,
+    compose_labels::parse_compose_labels, error::ContainerError, images::DOCKER_CLI,
 };
 
 /// The paths at which Docker searches for its `compose` plugin.
@@ -145,6 +147,7 @@ impl Compose<'_> {
 
     /// Compose would take a container with a temporary name for a further replica, or leave it so.
     async fn clean_up_interrupted_recreations(&self, project: &str) -> Result<(), ContainerError> {
+        self.remove_dead_containers(project).await?;
         let mut all = self.client.list_containers().await?;
         all.retain(|own| own.compose.as_ref().is_some_and(|labels| labels.project == project));
         for container in &all {
@@ -154,6 +157,23 @@ impl Compose<'_> {
                 self.client.remove_container(&container.id).await?;
             } else {
                 self.client.rename_container(&container.id, name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Docker calls a container dead if its removal was interrupted. It can never start again, but keeps its name.
+    async fn remove_dead_containers(&self, project: &str) -> Result<(), ContainerError> {
+        if self.client.engine() != ContainerEngine::Docker {
+            return Ok(());
+        }
+        for row in self.client.list_containers_by_status(&["dead"]).await? {
+            let (Some(id), Some(labels)) = (row.id, row.labels) else { continue };
+            if parse_compose_labels(&labels).is_some_and(|labels| labels.project == project) {
+                // If the update needs its name, the next step fails and says so.
+                if let Err(error) = self.client.remove_container(&id).await {
+                    warn!("Compose project {project}: a dead container stays: {error}");
+                }
             }
         }
         Ok(())

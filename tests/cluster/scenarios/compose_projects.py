@@ -48,6 +48,8 @@ def scenario(lab: Lab) -> None:
         until(f"Compose replaces a container of {shape.name}", lambda own=shape: is_half_replaced(node, own), 120, 0.05)
         node.power_cut()
         assert is_half_replaced(node, shape), "the power was away too late"
+        if shape is SHAPES[0]:
+            interrupt_removal(node)
         node.start()
     for shape in SHAPES:
         shape.update_by_hand(twin)
@@ -89,6 +91,17 @@ def restarted(before: dict[str, dict], after: dict[str, dict]) -> set[str]:
 
 def anonymous_volumes(containers: dict[str, dict]) -> list[str]:
     return [mount["Name"] for mount in containers["nextcloud-app-1"]["Mounts"] if mount["Destination"] == "/tmp/sessions"]
+
+
+def interrupt_removal(node: Node) -> None:
+    """Leaves the containers that are being replaced as Docker stores them when it begins to remove them."""
+    paths = node.path("/var/lib/docker/containers").glob("*/config.v2.json")
+    stored = {path: json.loads(path.read_text(encoding="utf-8")) for path in paths}
+    names = {container["Name"] for container in stored.values()}
+    for path, container in stored.items():
+        if f"/{container['ID'][:12]}_{container['Name'][1:]}" in names:
+            container["State"] |= {"Running": False, "Dead": True}
+            path.write_text(json.dumps(container), encoding="utf-8")
 
 
 def is_half_replaced(node: Node, shape: Shape) -> bool:
