@@ -1,6 +1,6 @@
 //! Tests channel downloads from servers that are slow, broken or misleading.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use lockkeeper_channel::{ChannelErrorKind, client::ChannelClient};
 use lockkeeper_download::remote::MirrorTransport;
@@ -12,7 +12,8 @@ use super::lab::{ChannelFixture, DOWNLOAD_OPTIONS};
 
 #[tokio::test]
 async fn download_from_a_slow_server_times_out() {
-    let lab = ChannelFixture::new().await;
+    let mut lab = ChannelFixture::new().await;
+    lab.download_options.idle_timeout = Duration::from_millis(400);
     for fault in [HttpFault::Drip, HttpFault::Silent] {
         lab.server.inject_fault("timestamp.json", fault);
         lab.assert_rejected(ChannelErrorKind::TooSlow).await;

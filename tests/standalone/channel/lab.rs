@@ -34,11 +34,12 @@ use tempfile::TempDir;
 
 /// Download options with a short timeout, so that tests with slow servers finish quickly.
 pub const DOWNLOAD_OPTIONS: DownloadOptions =
-    DownloadOptions { idle_timeout: Duration::from_millis(400), min_rate: 1000, max_rate: 0 };
+    DownloadOptions { idle_timeout: Duration::from_secs(30), min_rate: 1000, max_rate: 0 };
 
 pub struct ChannelFixture {
     pub dir: TempDir,
     pub server: FileServer,
+    pub download_options: DownloadOptions,
     client: ChannelClient,
 }
 
@@ -65,7 +66,7 @@ impl ChannelFixture {
         fs::copy(channel_dir.join("public/metadata/1.root.json"), &trusted_root).unwrap();
         let server = FileServer::serve(&channel_dir.join("public")).await;
         let client = ChannelClient::new(&trusted_root, &dir.path().join("store"));
-        let lab = Self { dir, server, client };
+        let lab = Self { dir, server, download_options: DOWNLOAD_OPTIONS, client };
         lab.publish("1.0.0").await;
         assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0"]);
         lab
@@ -110,8 +111,12 @@ impl ChannelFixture {
     }
 
     pub fn remote(&self) -> MirrorTransport {
-        MirrorTransport::new(std::slice::from_ref(&self.server.url), None, DOWNLOAD_OPTIONS)
-            .unwrap()
+        MirrorTransport::new(
+            std::slice::from_ref(&self.server.url),
+            None,
+            self.download_options.clone(),
+        )
+        .unwrap()
     }
 
     pub async fn open(&self) -> Result<VerifiedChannel, ChannelError> {
