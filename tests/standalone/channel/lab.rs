@@ -32,7 +32,7 @@ use serde_json::Value;
 use support::server::FileServer;
 use tempfile::TempDir;
 
-/// Download options with a short timeout, so that tests with slow servers finish quickly.
+/// Download options with a timeout that a busy machine does not reach.
 pub const DOWNLOAD_OPTIONS: DownloadOptions =
     DownloadOptions { idle_timeout: Duration::from_secs(30), min_rate: 1000, max_rate: 0 };
 
