@@ -3,8 +3,10 @@ password. After lockkeeper's update each equals its twin on another machine, whi
 a bad image, a power cut while Compose replaces its containers, and a reboot afterwards.
 """
 
+import contextlib
 import json
 import re
+from pathlib import Path
 
 from lab.cases import SETTINGS, quick
 from lab.compose_shapes import SHAPES, STABLE_IMAGES, Shape, assert_equal
@@ -93,10 +95,18 @@ def anonymous_volumes(containers: dict[str, dict]) -> list[str]:
     return [mount["Name"] for mount in containers["nextcloud-app-1"]["Mounts"] if mount["Destination"] == "/tmp/sessions"]
 
 
+def stored_containers(node: Node) -> dict[Path, dict]:
+    """Reads Docker's files, without those that it is writing or removing."""
+    stored = {}
+    for path in node.path("/var/lib/docker/containers").glob("*/config.v2.json"):
+        with contextlib.suppress(OSError, ValueError):
+            stored[path] = json.loads(path.read_text(encoding="utf-8"))
+    return stored
+
+
 def interrupt_removal(node: Node) -> None:
     """Leaves the containers that are being replaced as Docker stores them when it begins to remove them."""
-    paths = node.path("/var/lib/docker/containers").glob("*/config.v2.json")
-    stored = {path: json.loads(path.read_text(encoding="utf-8")) for path in paths}
+    stored = stored_containers(node)
     names = {container["Name"] for container in stored.values()}
     for path, container in stored.items():
         if f"/{container['ID'][:12]}_{container['Name'][1:]}" in names:
@@ -106,11 +116,4 @@ def interrupt_removal(node: Node) -> None:
 
 def is_half_replaced(node: Node, shape: Shape) -> bool:
     """Has Docker stored a container with a temporary name whose predecessor takes a second to stop?"""
-    for path in node.path("/var/lib/docker/containers").glob("*/config.v2.json"):
-        try:
-            name = json.loads(path.read_text(encoding="utf-8"))["Name"]
-        except (OSError, ValueError):
-            continue
-        if re.match(f"/[0-9a-f]{{12}}_{shape.name}(?!-migrate)", name):
-            return True
-    return False
+    return any(re.match(f"/[0-9a-f]{{12}}_{shape.name}(?!-migrate)", own["Name"]) for own in stored_containers(node).values())
