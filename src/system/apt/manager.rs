@@ -21,7 +21,7 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     ExpectedPlanState, PackageChangelog, PackageDbStatus, PackageFuture, PackageManager,
     ResolvedUpdates, SelectionCriteria, TransactionRefusal, durable,
-    plans::{TransactionDirection, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
 };
 
 use super::{
@@ -77,8 +77,10 @@ impl PackageManager for Apt<'_> {
         id: &'a PlanId,
     ) -> BoxFuture<'a, Option<TransactionRefusal>> {
         async move {
-            if let Some(path) = pinned::find_pins_edited_since_check(self.layout, id).await {
-                return Some(TransactionRefusal::PinsEdited(path));
+            if let Ok(Some(checked)) = plans::digest_of_pins_at_check(self.layout, id)
+                && pinned::digest_of_pins(self.layout).await.ok() != Some(checked)
+            {
+                return Some(TransactionRefusal::PinsEdited);
             }
             let displaced = rollback::service_data::find_install_refusal(self.layout);
             match displaced.or_else(|| statoverride::find_stale_statoverride(self.layout)) {
@@ -280,12 +282,15 @@ async fn check_for_updates(
     let kept = kept.map(|dir| repository::sources_list_line(&dir));
     sources::set_extra_sources(layout, kept, &archives).await?;
     let stale = refresh::refresh_private_apt_lists(layout).await?;
+    // After the refresh, whose hooks may write pins, and before apt reads them.
+    let digest_of_pins = Some(pinned::digest_of_pins(layout).await?);
     if let Some(upgrade) = release_upgrade::detect_distribution_upgrade(layout).await? {
         rules = rules.during_distribution_upgrade(upgrade);
     }
     let policy_with_stale = stale_lists::hide_stale_lists(layout, &stale).await?;
     let mut found =
         resolve::resolve_plan(layout, &rules, request, policy_with_stale.clone()).await?;
+    found.digest_of_pins = digest_of_pins;
     let Some(store) = store else { return Ok(found) };
     if let Some(plan) = &mut found.plan {
         store.restore_origins(plan);

@@ -1,21 +1,17 @@
 //! Finds updates that a pin on a package blocks (`apt_preferences(5)`), or may block by now. apt
 //! does not list them as kept back, because it does not consider them updates.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, fs, path::Path};
 
-use jiff::Timestamp;
-use lockkeeper_core::packages::{
-    deb_version,
-    kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
-    plan::PlanId,
+use lockkeeper_core::{
+    digest::encode_hex,
+    packages::{
+        deb_version,
+        kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    },
 };
-use lockkeeper_host::{clock, layout::SystemPathLayout};
-use lockkeeper_packages::plans;
+use lockkeeper_host::layout::SystemPathLayout;
+use sha2::{Digest, Sha256};
 
 use super::{
     AptError, hidden,
@@ -52,26 +48,18 @@ pub(super) async fn find_pinned_updates(
     Ok(complete.iter().filter_map(update).collect())
 }
 
-/// Returns a file or directory of pins that has changed since the last check that selected the plan.
-/// The installation names exact versions, so it would override a new pin.
-///
-/// Goes by `ctime`, because a file that is copied or moved into place may keep an old `mtime`.
-pub(super) async fn find_pins_edited_since_check(
-    layout: &SystemPathLayout,
-    id: &PlanId,
-) -> Option<PathBuf> {
-    let checked = plans::last_selected_at(layout, id)?;
-    let (file, dir) = hidden::system_apt_preferences_paths(layout).await.ok()?;
+/// Returns a digest of the system's pins. An installation names exact versions, so it would
+/// override a pin that the check did not see.
+pub(super) async fn digest_of_pins(layout: &SystemPathLayout) -> Result<String, AptError> {
+    let (file, dir) = hidden::system_apt_preferences_paths(layout).await?;
     let parts = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let changed_at = |path: &Path| {
-        let metadata = fs::metadata(path).ok()?;
-        Timestamp::new(metadata.ctime(), metadata.ctime_nsec().try_into().ok()?).ok()
-    };
-    // A time in the future comes from a wrong clock, and no new check would get past it.
-    let now = clock::wall_clock_now();
-    parts
-        .chain([file, dir])
-        .find(|path| changed_at(path).is_some_and(|at| checked < at && at <= now))
+    let mut digest = Sha256::new();
+    for path in parts.chain([file]).filter(|path| path.is_file()).collect::<BTreeSet<_>>() {
+        // The name decides whether apt reads a file, and in which order.
+        digest.update(path.as_os_str().as_encoded_bytes());
+        digest.update(Sha256::digest(fs::read(path).unwrap_or_default()));
+    }
+    Ok(encode_hex(&digest.finalize()))
 }
 
 /// Returns whether the system has no apt preferences. That is true of most systems, and saves

@@ -148,7 +148,7 @@ async fn resolve_under_rules(
     } else {
         warn_of_missing_archives(layout, rules, plan.is_none()).await?
     };
-    let found = ResolvedUpdates { plan, kept_back, too_young, named: None, warnings };
+    let found = ResolvedUpdates { plan, kept_back, too_young, warnings, ..Default::default() };
     if only.is_empty() {
         return Ok(found);
     }

@@ -63,13 +63,7 @@ pub async fn resolve_dnf_updates(
     let too_young = kept_back.iter().filter_map(|kept| {
         YoungVersion::from_rejection(&kept.name, &kept.arch, &kept.version, &kept.why.code)
     });
-    Ok(ResolvedUpdates {
-        too_young: too_young.collect(),
-        plan,
-        kept_back,
-        named: None,
-        warnings: Vec::new(),
-    })
+    Ok(ResolvedUpdates { too_young: too_young.collect(), plan, kept_back, ..Default::default() })
 }
 
 /// Refreshes the private metadata. Fails if any repository is unavailable.

@@ -141,6 +141,8 @@ pub struct ResolvedUpdates {
     pub named: Option<NamedPackages>,
     /// Why the archives bring no security fixes, or no updates at all.
     pub warnings: Vec<Verdict>,
+    /// Identifies the pins under which the plan was selected, if the package manager has pins.
+    pub digest_of_pins: Option<String>,
 }
 
 /// The state that a plan's packages must be in to count as healthy.

@@ -48,6 +48,8 @@ struct RollbackNotesFile {
 #[derive(Serialize, Deserialize)]
 struct RulesIdFile {
     by: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pins: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -139,13 +141,14 @@ pub fn read_plan_file<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<
         .map(|document| document.content))
 }
 
-/// Stores a plan so that it can be staged, together with the id of the rules that selected it
-/// (`rules_id`) and its channel release, if any. Does nothing while a transaction of the plan is
-/// under way, because the versions that it upgrades from must no longer change.
+/// Stores a plan so that it can be staged, together with the rules and pins that selected it and
+/// its channel release, if any. Does nothing while a transaction of the plan is under way, because
+/// the versions that it upgrades from must no longer change.
 pub fn store_plan(
     layout: &SystemPathLayout,
     plan: &Plan,
     rules_id: &str,
+    digest_of_pins: Option<String>,
     release: Option<&PlanSourceRelease>,
 ) -> Result<(), PackageError> {
     if is_transaction_under_way(layout, &plan.id)? {
@@ -159,7 +162,8 @@ pub fn store_plan(
         durable::sync_path_to_disk(&parent_dir)?;
     }
     store_plan_channel_release(layout, &plan.id, release)?;
-    write_plan_file(&dir.join(RULES_ID_FILE), RulesIdFile { by: rules_id.to_owned() })?;
+    let chosen = RulesIdFile { by: rules_id.to_owned(), pins: digest_of_pins };
+    write_plan_file(&dir.join(RULES_ID_FILE), chosen)?;
     write_plan_file(&dir.join("plan.json"), plan)
 }
 
@@ -172,11 +176,13 @@ pub fn selection_rules_id(
         .map(|chosen| chosen.by))
 }
 
-/// Returns when a check last selected the plan, if that is known.
-#[must_use]
-pub fn last_selected_at(layout: &SystemPathLayout, id: &PlanId) -> Option<Timestamp> {
-    let file = fs::metadata(plan_file_path(layout, id, RULES_ID_FILE)).ok()?;
-    file.modified().ok()?.try_into().ok()
+/// Returns the digest of the pins under which the plan was last selected, if one is stored.
+pub fn digest_of_pins_at_check(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Option<String>, PackageError> {
+    Ok(read_plan_file::<RulesIdFile>(&plan_file_path(layout, id, RULES_ID_FILE))?
+        .and_then(|chosen| chosen.pins))
 }
 
 /// Stores which channel release a plan belongs to. `None` deletes that information.

@@ -1,8 +1,6 @@
 //! The reasons why an installation or a rollback is refused, with the messages that administrators
 //! see.
 
-use std::path::PathBuf;
-
 use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 
 use crate::{PackageError, locks::LockHolder};
@@ -34,8 +32,8 @@ pub enum TransactionRefusal {
     OnHold { name: String, difference: SimulationDifference },
     #[error("{CHANGED_SINCE_STAGING}: apt would proceed {0}")]
     Differs(SimulationDifference),
-    #[error("{CHANGED_SINCE_STAGING}: apt's pins in {} were edited", .0.display())]
-    PinsEdited(PathBuf),
+    #[error("{CHANGED_SINCE_STAGING}: apt's pins were edited")]
+    PinsEdited,
     #[error("{0}; put the data back first, or run `rebootctl accept`")]
     DataDisplaced(String),
     #[error("only apt can roll back an update after it has succeeded")]

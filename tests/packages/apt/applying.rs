@@ -412,7 +412,7 @@ async fn a_plan_in_progress_keeps_its_original_from_versions() {
     other.packages[0].from = Some("1.05".to_owned());
     plans::store_transaction_attempts(&system.layout, &first.id, TransactionDirection::Apply, 1)
         .unwrap();
-    plans::store_plan(&system.layout, &other, "of the test", None).unwrap();
+    plans::store_plan(&system.layout, &other, "of the test", None, None).unwrap();
     assert_eq!(plans::load_stored_plan(&system.layout, &first.id).unwrap(), first);
 }
 

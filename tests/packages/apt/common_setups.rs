@@ -2,7 +2,7 @@
 //! mirrors, keys and options. Like `apt-get upgrade`, the check must either succeed or say why it
 //! cannot.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Instant};
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_apt::simulation::{self, Simulation};
@@ -248,18 +248,55 @@ async fn a_pin_that_is_newer_than_the_plan_refuses_it_until_the_next_check() {
     let pin = |name: &str| format!("Package: {name}\nPin: version 1.0\nPin-Priority: 1001\n");
     let plan = host.check().await.unwrap().plan.unwrap();
     // A new file, an edit in place, and the main file.
-    for path in ["etc/apt/preferences.d/own", "etc/apt/preferences.d/own", "etc/apt/preferences"] {
+    let part = "etc/apt/preferences.d/own";
+    for (path, name) in [(part, "own"), (part, "other"), ("etc/apt/preferences", "own")] {
         assert_eq!(host.refusal_before_drain(&plan).await, None);
-        // File times advance only with the kernel's tick.
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        host.system.write(path, &pin("own"));
+        host.system.write(path, &pin(name));
         let why = host.refusal_before_drain(&plan).await.unwrap();
-        assert!(why.ends_with(&format!("{path} were edited")), "{why}");
+        assert!(why.ends_with("apt's pins were edited"), "{why}");
         assert_eq!(host.check().await.unwrap().plan.as_ref(), Some(&plan));
     }
     assert_eq!(host.refusal_before_drain(&plan).await, None);
     host.system.write("etc/apt/preferences", &pin("base"));
     assert_eq!(host.check().await.unwrap().plan, None);
+}
+
+#[tokio::test]
+async fn a_pin_that_is_written_during_a_check_is_not_overridden() {
+    let host = DebianHost::new();
+    let started = Instant::now();
+    host.assert_finds_update().await;
+    let duration = started.elapsed();
+    for eighth in 1..8 {
+        host.system.write("etc/apt/preferences", "");
+        let write_pin = async {
+            tokio::time::sleep(duration * eighth / 8).await;
+            let pin = "Package: base\nPin: version 1.0\nPin-Priority: 1001\n";
+            host.system.write("etc/apt/preferences", pin);
+        };
+        if let (Ok(UpdateCheckReport { plan: Some(plan), .. }), ()) =
+            tokio::join!(host.check(), write_pin)
+        {
+            assert!(host.refusal_before_drain(&plan).await.is_some(), "at {eighth}/8");
+        }
+    }
+}
+
+#[tokio::test]
+async fn pins_that_a_hook_or_a_tool_writes_again_do_not_block_updates() {
+    let host = DebianHost::new();
+    let path = "etc/apt/preferences.d/generated";
+    host.system.write(path, "");
+    let file = host.system.layout.root().join(path);
+    host.write_apt_config(&format!(
+        "APT::Update::Pre-Invoke {{ \"date +'# %N' > {}\"; }};",
+        file.display()
+    ));
+    let plan = host.check().await.unwrap().plan.unwrap();
+    let text = host.system.read(path);
+    assert!(text.starts_with("# "), "the hook has run: {text}");
+    host.system.write(path, &text);
+    assert_eq!(host.refusal_before_drain(&plan).await, None);
 }
 
 #[tokio::test]

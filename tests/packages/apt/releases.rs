@@ -240,7 +240,7 @@ async fn a_recalled_release_is_downgraded_even_if_version_0_1_installed_only_a_p
         let (plan, layout) = (fixture.check().await.0.plan.unwrap(), &fixture.node.layout);
         let mut source = plans::load_plan_channel_release(layout, &plan.id).unwrap().unwrap();
         source.complete = complete;
-        plans::store_plan(layout, &plan, RULES_ID, Some(&source)).unwrap();
+        plans::store_plan(layout, &plan, RULES_ID, None, Some(&source)).unwrap();
         fixture.stage_and_apply(&plan).await;
         channel::record_plan_release_installed(&fixture.places(), layout, &plan.id).unwrap();
         let memory = fixture.places().load_release_history().unwrap();
@@ -323,7 +323,7 @@ async fn a_plan_does_not_start_if_its_release_is_recalled_or_it_has_no_release()
         blocker,
         "release 1.0.0 is no longer offered to this machine: run `rebootctl check`"
     );
-    plans::store_plan(layout, &plan, RULES_ID, None).unwrap();
+    plans::store_plan(layout, &plan, RULES_ID, None, None).unwrap();
     assert!(find_blocker().unwrap().contains("the plan belongs to no release"));
 }
 

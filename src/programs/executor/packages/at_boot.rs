@@ -365,7 +365,7 @@ mod tests {
         fs::create_dir_all(layout.package_plans_dir()).unwrap();
         fs::create_dir_all(layout.path_under_root("var/lib/dpkg")).unwrap();
         fs::write(layout.path_under_root("var/lib/dpkg/status"), "").unwrap();
-        plans::store_plan(&layout, &plan, "", None).unwrap();
+        plans::store_plan(&layout, &plan, "", None, None).unwrap();
         (dir, layout, plan.id)
     }
 

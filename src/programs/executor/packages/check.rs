@@ -46,16 +46,18 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { mut plan, kept_back, named, warnings, .. } = match by_image {
-        ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
-        ControlFlow::Continue(()) => {
-            resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
-        }
-    };
+    let ResolvedUpdates { mut plan, kept_back, named, warnings, digest_of_pins, .. } =
+        match by_image {
+            ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
+            ControlFlow::Continue(()) => {
+                resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
+            }
+        };
     if let Some(plan) = &mut plan {
         let release = offer.and_then(|offer| offer.allowed_release().cloned());
         plan.release = release.as_ref().map(|release| release.version.to_string());
-        plans::store_plan(layout, plan, &settings.selection_fingerprint, release.as_ref())?;
+        let rules_id = &settings.selection_fingerprint;
+        plans::store_plan(layout, plan, rules_id, digest_of_pins, release.as_ref())?;
     }
     let reboot = evidence::reboot_evidence(layout).await;
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();

@@ -10,7 +10,7 @@ fn sample_machine_with_image_plan() -> (fixture::SlotTestMachine, PlanId) {
     let lab = fixture::SlotTestMachine::new();
     let sha256 = lab.stage_fake_image(ImageSlotName::A, "a");
     let plan = Plan::from_image(SystemImage { version: "7".to_owned(), sha256, size: 1 });
-    plans::store_plan(lab.layout(), &plan, "", None).unwrap();
+    plans::store_plan(lab.layout(), &plan, "", None, None).unwrap();
     lab.slots().offer_to_update_cycle(None).unwrap();
     (lab, plan.id)
 }
