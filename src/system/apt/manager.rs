@@ -82,6 +82,9 @@ impl PackageManager for Apt<'_> {
             {
                 return Some(TransactionRefusal::PinsEdited);
             }
+            if let Ok(Some(held)) = transaction::refuse_if_held(self.layout, id).await {
+                return Some(held);
+            }
             let displaced = rollback::service_data::find_install_refusal(self.layout);
             match displaced.or_else(|| statoverride::find_stale_statoverride(self.layout)) {
                 None => etckeeper::find_etckeeper_refusal(self.layout).await,

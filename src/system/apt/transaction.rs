@@ -75,12 +75,10 @@ pub async fn prepare_installation(
         return Ok(Err(why));
     }
     if let Some(why) = compare_simulation_with_plan(&plan, &installed, simulation) {
-        return Ok(Err(explain_simulation_difference(
-            &plan,
-            &installed,
-            &installed::query_held(layout).await?,
-            why,
-        )));
+        let held = refuse_if_held(layout, id).await?;
+        return Ok(Err(
+            held.unwrap_or_else(|| explain_simulation_difference(&plan, &installed, why))
+        ));
     }
     let started = clock::time_since_boot();
     match capture::record_files_before_installation(layout, &plan, &installed, &mut watcher).await {
@@ -200,27 +198,38 @@ fn refuse_if_version_changed(
     changed.or_else(|| removes.next())
 }
 
-/// Explains an unexpected simulation result by a change since staging, such as a removed or held
-/// package, if dpkg's database shows one.
+/// Refuses the plan if a package that it upgrades has been put on hold.
+pub(super) async fn refuse_if_held(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Option<TransactionRefusal>, AptError> {
+    let plan = plans::load_stored_plan(layout, id)?;
+    let (installed, held) =
+        (installed::query_dpkg_packages(layout).await?, installed::query_held(layout).await?);
+    let is_held = |package: &PackageChange| {
+        installed::find_dpkg_entry_for_change(&installed, package).is_some_and(|now| {
+            package.from.as_ref() == Some(&now.version)
+                && held.contains(&format!("{}:{}", now.name, now.arch))
+        })
+    };
+    Ok(plan.packages.into_iter().find(is_held).map(|held| TransactionRefusal::OnHold(held.name)))
+}
+
+/// Explains an unexpected simulation result by a package that was removed since staging, if dpkg's
+/// database shows one.
 fn explain_simulation_difference(
     plan: &Plan,
     installed: &[installed::DpkgPackage],
-    held: &[String],
     difference: SimulationDifference,
 ) -> TransactionRefusal {
-    for package in plan.packages.iter().filter(|package| package.from.is_some()) {
-        let found = installed::find_dpkg_entry_for_change(installed, package)
-            .filter(|current| !current.is_absent());
-        let is_held = found
-            .is_some_and(|current| held.contains(&format!("{}:{}", current.name, current.arch)));
-        if found.is_none() {
-            return TransactionRefusal::Removed { name: package.name.clone(), difference };
-        }
-        if is_held {
-            return TransactionRefusal::OnHold { name: package.name.clone(), difference };
-        }
+    let removed = plan.packages.iter().filter(|package| package.from.is_some()).find(|package| {
+        installed::find_dpkg_entry_for_change(installed, package)
+            .is_none_or(installed::DpkgPackage::is_absent)
+    });
+    match removed {
+        Some(package) => TransactionRefusal::Removed { name: package.name.clone(), difference },
+        None => TransactionRefusal::Differs(difference),
     }
-    TransactionRefusal::Differs(difference)
 }
 
 /// Compares apt's simulation with the part of the plan that is not installed yet. Returns `None` if

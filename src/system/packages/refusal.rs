@@ -28,8 +28,8 @@ pub enum TransactionRefusal {
     VersionChanged { name: String, now: String, before: Option<String> },
     #[error("{CHANGED_SINCE_STAGING}: {name} was removed; apt would proceed {difference}")]
     Removed { name: String, difference: SimulationDifference },
-    #[error("{CHANGED_SINCE_STAGING}: {name} is on hold; apt would proceed {difference}")]
-    OnHold { name: String, difference: SimulationDifference },
+    #[error("{CHANGED_SINCE_STAGING}: {0} is on hold")]
+    OnHold(String),
     #[error("{CHANGED_SINCE_STAGING}: apt would proceed {0}")]
     Differs(SimulationDifference),
     #[error("{CHANGED_SINCE_STAGING}: apt's pins were edited")]

@@ -487,10 +487,7 @@ async fn the_refusal_names_a_package_that_was_held_or_removed_after_staging() {
     let plan = check_and_stage(&system).await;
     system.apt_mark(&["hold", "gamma"]);
     let reason = refusal_reason(apply(&system, &plan.id).await);
-    assert!(
-        reason.contains("gamma is on hold; apt would proceed without gamma:all=1.1"),
-        "{reason}"
-    );
+    assert!(reason.ends_with("gamma is on hold"), "{reason}");
 
     let (_archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;

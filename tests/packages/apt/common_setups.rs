@@ -300,6 +300,18 @@ async fn pins_that_a_hook_or_a_tool_writes_again_do_not_block_updates() {
 }
 
 #[tokio::test]
+async fn a_hold_on_a_package_of_the_plan_is_reported_before_the_drain() {
+    let host = DebianHost::new();
+    let plan = host.check().await.unwrap().plan.unwrap();
+    host.system.apt_mark(&["hold", "own"]);
+    assert_eq!(host.refusal_before_drain(&plan).await, None);
+    host.system.apt_mark(&["hold", "base"]);
+    let why = host.refusal_before_drain(&plan).await.unwrap();
+    assert!(why.ends_with("base is on hold"), "{why}");
+    assert_eq!(host.check().await.unwrap().plan, None);
+}
+
+#[tokio::test]
 async fn a_statoverride_for_a_deleted_user_is_reported_before_the_drain() {
     let host = DebianHost::new();
     let plan = host.check().await.unwrap().plan.unwrap();
