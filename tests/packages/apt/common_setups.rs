@@ -2,7 +2,7 @@
 //! mirrors, keys and options. Like `apt-get upgrade`, the check must either succeed or say why it
 //! cannot.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Instant};
+use std::{fs, future::poll_fn, os::unix::fs::PermissionsExt, path::Path};
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_apt::simulation::{self, Simulation};
@@ -264,20 +264,24 @@ async fn a_pin_that_is_newer_than_the_plan_refuses_it_until_the_next_check() {
 #[tokio::test]
 async fn a_pin_that_is_written_during_a_check_is_not_overridden() {
     let host = DebianHost::new();
-    let started = Instant::now();
-    host.assert_finds_update().await;
-    let duration = started.elapsed();
-    for eighth in 1..8 {
+    // Write the pin later and later, until apt no longer sees it.
+    for mut wake_ups_left in (1_i32..).step_by(3) {
         host.system.write("etc/apt/preferences", "");
-        let write_pin = async {
-            tokio::time::sleep(duration * eighth / 8).await;
-            let pin = "Package: base\nPin: version 1.0\nPin-Priority: 1001\n";
-            host.system.write("etc/apt/preferences", pin);
-        };
-        if let (Ok(UpdateCheckReport { plan: Some(plan), .. }), ()) =
-            tokio::join!(host.check(), write_pin)
-        {
-            assert!(host.refusal_before_drain(&plan).await.is_some(), "at {eighth}/8");
+        let mut check = Box::pin(host.check());
+        let report = poll_fn(|context| {
+            let result = check.as_mut().poll(context);
+            wake_ups_left -= 1;
+            if wake_ups_left == 0 || (wake_ups_left > 0 && result.is_ready()) {
+                let pin = "Package: base\nPin: version 1.0\nPin-Priority: 1001\n";
+                host.system.write("etc/apt/preferences", pin);
+            }
+            result
+        })
+        .await;
+        if let Ok(UpdateCheckReport { plan: Some(plan), .. }) = report {
+            let why = host.refusal_before_drain(&plan).await.unwrap();
+            assert!(why.ends_with("apt's pins were edited"), "{why}");
+            break;
         }
     }
 }
