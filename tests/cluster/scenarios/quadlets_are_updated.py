@@ -76,7 +76,7 @@ def rootless_quadlet_is_updated(host: Host) -> None:
     node.script(f"chown -R alice: {home}; loginctl enable-linger alice; systemctl start user@1000")
     as_alice(f"{log_in(host)} >&2; systemctl --user start notes")
     host.set('[workloads]\nusers = ["alice"]')
-    node.script("systemctl stop lockkeeper-executor")
+    node.script("systemctl restart lockkeeper-executor")
     try:
         host.publish("notes:1", 2, FRAGILE=1)
         assert "alice: notes.service" in host.says("check") and as_alice(LIST) == "notes 1"

@@ -43,7 +43,7 @@ def scenario(lab: Lab) -> None:
 
     install(old, lab.deb)
     # The previous executor runs until it is idle, and would offer the bad version as a part of its plan.
-    old.run("systemctl", "stop", "lockkeeper-executor.service")
+    old.run("systemctl", "restart", "lockkeeper-executor.service")
     old.look()
     old.rebootctl("resume")
     lab.wait_updated(nodes, "3.0", ["lab-tool"])
