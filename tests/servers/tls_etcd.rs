@@ -113,6 +113,11 @@ impl TlsEtcd {
             member_options(&ca.issue(address, &[address], VALID_YEAR), &ca, auth)
         });
         let mut etcd = Self { cluster: cluster.await, ca, auth };
+        // Root comes first. If it is added within a moment of another user, etcd 3.5 can later find
+        // the record without the role in its read buffer, and deny root's requests.
+        let mut client = etcd.cluster.client().await;
+        client.user_add("root", ROOT_PASSWORD, None).await.unwrap();
+        client.user_grant_role("root", "root").await.unwrap();
         if auth.user {
             etcd.create_user("agent", "agent");
             etcd.enable_auth().await;
@@ -162,17 +167,8 @@ impl TlsEtcd {
     }
 
     /// Runs `etcd-role` as etcd's root user, or without logging in if `root_password` is empty.
-    pub fn run_etcd_role(&self, args: &[&str], root_password: &str) -> Output {
-        let first = self.run_etcd_role_once(args, root_password);
-        // Under load, etcd 3.5 has been seen to deny one of root's requests between two that
-        // succeeded. The script is safe to run again, so retry once.
-        let denied =
-            String::from_utf8_lossy(&first.stderr).contains("etcdserver: permission denied");
-        if denied { self.run_etcd_role_once(args, root_password) } else { first }
-    }
-
     #[expect(clippy::disallowed_methods, reason = "the test runs the shipped script")]
-    fn run_etcd_role_once(&self, args: &[&str], root_password: &str) -> Output {
+    pub fn run_etcd_role(&self, args: &[&str], root_password: &str) -> Output {
         let mut role = Command::new(ETCD_ROLE_SCRIPT);
         role.args(args)
             .env("ETCDCTL_ENDPOINTS", self.cluster.admin_urls().join(","))
@@ -184,10 +180,7 @@ impl TlsEtcd {
     }
 
     pub async fn enable_auth(&mut self) {
-        let mut client = self.cluster.client().await;
-        client.user_add("root", ROOT_PASSWORD, None).await.unwrap();
-        client.user_grant_role("root", "root").await.unwrap();
-        client.auth_enable().await.unwrap();
+        self.cluster.client().await.auth_enable().await.unwrap();
         self.cluster.set_admin_credentials("root", ROOT_PASSWORD);
     }
 }
