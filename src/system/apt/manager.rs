@@ -77,10 +77,15 @@ impl PackageManager for Apt<'_> {
         id: &'a PlanId,
     ) -> BoxFuture<'a, Option<TransactionRefusal>> {
         async move {
-            if let Ok(Some(checked)) = plans::digest_of_pins_at_check(self.layout, id)
-                && pinned::digest_of_pins(self.layout).await.ok() != Some(checked)
-            {
-                return Some(TransactionRefusal::PinsEdited);
+            if let Ok(Some(checked)) = plans::digest_of_pins_at_check(self.layout, id) {
+                match pinned::digest_of_pins(self.layout).await {
+                    Ok(now) if now == checked => {}
+                    Ok(_) => return Some(TransactionRefusal::PinsEdited),
+                    Err(error) => {
+                        let cause = format_error_chain(&error);
+                        return Some(TransactionRefusal::PinsUnreadable(cause));
+                    }
+                }
             }
             if let Ok(Some(held)) = transaction::refuse_if_held(self.layout, id).await {
                 return Some(held);

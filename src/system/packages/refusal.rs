@@ -34,6 +34,8 @@ pub enum TransactionRefusal {
     Differs(SimulationDifference),
     #[error("{CHANGED_SINCE_STAGING}: apt's pins were edited")]
     PinsEdited,
+    #[error("apt's pins cannot be read: {0}")]
+    PinsUnreadable(String),
     #[error("{0}; put the data back first, or run `rebootctl accept`")]
     DataDisplaced(String),
     #[error("only apt can roll back an update after it has succeeded")]

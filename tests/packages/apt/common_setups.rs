@@ -304,6 +304,18 @@ async fn pins_that_a_hook_or_a_tool_writes_again_do_not_block_updates() {
 }
 
 #[tokio::test]
+async fn a_broken_apt_configuration_is_not_reported_as_an_edit_of_the_pins() {
+    let host = DebianHost::new();
+    let plan = host.check().await.unwrap().plan.unwrap();
+    host.replace_apt_option("", "not a valid option");
+    let why = host.refusal_before_drain(&plan).await.unwrap();
+    assert!(
+        why.starts_with("apt's pins cannot be read: ") && why.contains("Syntax error"),
+        "{why}"
+    );
+}
+
+#[tokio::test]
 async fn a_hold_on_a_package_of_the_plan_is_reported_before_the_drain() {
     let host = DebianHost::new();
     let plan = host.check().await.unwrap().plan.unwrap();
