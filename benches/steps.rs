@@ -34,10 +34,10 @@ use lockkeeper_executor::{
     },
 };
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
 use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 use lockkeeper_releases::index::ChunkIndex;
-use lockkeeper_slots::ImageSlotName;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

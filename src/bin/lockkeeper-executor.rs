@@ -30,10 +30,10 @@ use lockkeeper_executor::{
     workloads::{as_user, network_probe},
 };
 use lockkeeper_host::layout::{EXECUTOR_STATE_DIR, SystemPathLayout};
+use lockkeeper_image_slots::{FailedImagePolicy, ImageSlotName};
 use lockkeeper_images::{image_plan::ImageTrialCommand, slots::ImageSlots};
 use lockkeeper_logging as logging;
 use lockkeeper_packages::plans::{TransactionDirection, TransactionOutcome};
-use lockkeeper_slots::{FailedImagePolicy, ImageSlotName};
 use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -22,10 +22,10 @@ use lockkeeper_core::{
     packages::plan::PlanId,
 };
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_lock::{NodeRecord, SlotStore, parse_stored_semaphore};
 use lockkeeper_packages::plans::{self, TransactionDirection};
-use lockkeeper_slots::ImageSlotName;
 use lockkeeper_workloads::{container_images::journal, record::WorkloadRecord};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -278,7 +278,8 @@ fn image_slots_from_releases_still_load() {
             "{a:?} {b:?}"
         );
         assert_eq!(
-            parse_all_losslessly::<lockkeeper_slots::StagedImageRecord>(&root, "slot.json").len(),
+            parse_all_losslessly::<lockkeeper_image_slots::StagedImageRecord>(&root, "slot.json")
+                .len(),
             2
         );
         assert!(storage.read_adoption_record().unwrap().unwrap().complete);

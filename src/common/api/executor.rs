@@ -24,6 +24,7 @@ use lockkeeper_core::{
     reboot::stale::StaleUnitsReport,
 };
 use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
+use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_releases::{
     pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport,
 };
@@ -31,7 +32,6 @@ use lockkeeper_selection::{
     canary::SoakedVersions,
     denied::{DenialsToLift, DeniedUpdates},
 };
-use lockkeeper_slots::ImageSlotName;
 use lockkeeper_workloads::{
     container_images::pull, outlook::RebootOutlook, remote_commands::Callers,
 };

@@ -16,12 +16,12 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
+use lockkeeper_image_slots::ImageSlotState;
 use lockkeeper_images::slots::{
     ImageSlotError, ImageSlots,
     receive::{self, MissingChunksFile},
 };
 use lockkeeper_packages::{PackageError, plans};
-use lockkeeper_slots::ImageSlotState;
 use lockkeeper_systemd::own_unit::{ExecutorUnit, ExecutorUnitError};
 use rustix::fs::{FileType, Stat, fstat};
 use zbus::Connection;

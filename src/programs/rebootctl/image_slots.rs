@@ -5,7 +5,7 @@ use std::{fmt::Write as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
 use lockkeeper_host::command::{HostCommand, last_lines};
-use lockkeeper_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, ImageSlotsReport};
+use lockkeeper_image_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, ImageSlotsReport};
 
 use super::{
     error::CliError,

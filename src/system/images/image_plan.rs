@@ -13,11 +13,11 @@ use lockkeeper_core::{
     packages::plan::{Plan, PlanId, SystemImage},
 };
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_image_slots::{ImageSlotName, ImageSlotState, StagedImageRecord, TrialBootMethod};
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
-use lockkeeper_slots::{ImageSlotName, ImageSlotState, StagedImageRecord, TrialBootMethod};
 use lockkeeper_systemd::{
     Systemd, SystemdError,
     login::LogindRebootResponse,

@@ -13,9 +13,9 @@ use lockkeeper_chunks::wire;
 use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_download::{chunks, remote::MirrorTransport};
 use lockkeeper_host::clock;
+use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
 use lockkeeper_releases::index::ChunkIndex;
-use lockkeeper_slots::ImageSlotName;
 use support::server::{FileServer, HttpFault};
 
 use super::lab::{ChannelFixture, DOWNLOAD_OPTIONS};

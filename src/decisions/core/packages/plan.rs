@@ -218,7 +218,7 @@ pub fn is_kernel_or_microcode(name: &str) -> bool {
 }
 
 /// A complete operating system image that is written to an image slot (see
-/// `lockkeeper-slots`).
+/// `lockkeeper-image-slots`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SystemImage {

@@ -1,6 +1,6 @@
 //! Tests the trial of a system image through the update cycle.
 
-use lockkeeper_slots::FailedImagePolicy;
+use lockkeeper_image_slots::FailedImagePolicy;
 
 use super::*;
 use crate::slots::fixture::{self, assert_refused};

@@ -13,7 +13,7 @@ use lockkeeper_boot::{
 use lockkeeper_host::{
     boot::running_kernel_release, command::HostCommand, digest::sha256_hex_of_reader,
 };
-use lockkeeper_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, TrialBootMethod};
+use lockkeeper_image_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, TrialBootMethod};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
@@ -165,7 +165,7 @@ impl ImageSlots {
         };
         let _lock = self.try_lock_for_changes()?;
         self.ensure_no_trial_by_update_cycle()?;
-        lockkeeper_slots::check_image_slots_removable(&self.read_boot_state()?)
+        lockkeeper_image_slots::check_image_slots_removable(&self.read_boot_state()?)
             .map_err(ImageSlotRefusal::State)?;
         self.storage
             .write_adoption_record(&SlotAdoptionRecord { complete: false, ..adopted.clone() })?;

@@ -6,7 +6,7 @@ use std::fs;
 
 use lockkeeper_boot::{boot_loader::KernelBootSpec, kexec};
 use lockkeeper_host::{boot, command::HostCommand};
-use lockkeeper_slots::{ImageSlotName, TrialBootMethod};
+use lockkeeper_image_slots::{ImageSlotName, TrialBootMethod};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, files::GRUB_MENU_PATH};
 

@@ -6,7 +6,7 @@ use std::{fs, io, path::Path};
 
 use lockkeeper_core::glob::matches_glob;
 use lockkeeper_host::command::HostCommand;
-use lockkeeper_slots::{
+use lockkeeper_image_slots::{
     accounts::{self, AccountFileKind},
     fstab,
 };

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use lockkeeper_boot::boot_loader::boot_variables::BootVariable;
 use lockkeeper_config::settings::Settings;
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
-use lockkeeper_slots::{ImageSlotName, StagedImageRecord, TrialBootMethod};
+use lockkeeper_image_slots::{ImageSlotName, StagedImageRecord, TrialBootMethod};
 
 use super::{ImageSlotRefusal, ImageSlots};
 use crate::storage::{SlotAdoptionRecord, SlotStorage, verified_copy};

@@ -12,8 +12,8 @@ use std::{
 use lockkeeper_chunks::partial_image::PartialImage;
 use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_host::state_file;
+use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_releases::index::ChunkIndex;
-use lockkeeper_slots::ImageSlotName;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use std::{
 use lockkeeper_boot::secure_boot;
 use lockkeeper_core::packages::deb_version;
 use lockkeeper_host::boot::running_kernel_release;
-use lockkeeper_slots::ImageSlotBootState;
+use lockkeeper_image_slots::ImageSlotBootState;
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, free_space::ensure_free_space};
 use crate::storage::{mounted_image::MountedImage, verified_copy};

@@ -36,11 +36,11 @@ use lockkeeper_host::{
     layout::{EXECUTOR_STATE_DIR, SystemPathLayout},
     state_file::StateFileError,
 };
-use lockkeeper_packages::{PackageError, plans};
-use lockkeeper_slots::{
+use lockkeeper_image_slots::{
     FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState, ImageSlotStateError,
     ImageSlotStatus, ImageSlotsReport, StagedImageRecord, TrialBootMethod, derive_image_slot_state,
 };
+use lockkeeper_packages::{PackageError, plans};
 use lockkeeper_systemd::update_link::{self, SystemUpdateLinkOwner};
 
 use crate::storage::{SlotAdoptionRecord, SlotStorage, verified_copy};
@@ -140,7 +140,7 @@ impl ImageSlots {
         let Some(ImageSlotStatus { state, record: Some(record), .. }) = selected else {
             return Err(ImageSlotRefusal::State(ImageSlotStateError::Empty(name)).into());
         };
-        lockkeeper_slots::check_trial_boot_allowed(name, state, &boot_state, retry)
+        lockkeeper_image_slots::check_trial_boot_allowed(name, state, &boot_state, retry)
             .map_err(ImageSlotRefusal::State)?;
         self.ensure_no_trial_by_update_cycle()?;
         self.clear_image_plan_results(&record.image)?;
@@ -187,7 +187,7 @@ impl ImageSlots {
         let _lock = self.lock_for_changes_if_set_up()?;
         self.ensure_no_trial_by_update_cycle()?;
         let boot_state = self.read_boot_state()?;
-        let name = lockkeeper_slots::confirmable_image_slot(&boot_state)
+        let name = lockkeeper_image_slots::confirmable_image_slot(&boot_state)
             .map_err(ImageSlotRefusal::State)?;
         self.confirm_slot(name)?;
         self.sync_to_disk()?;
@@ -287,7 +287,7 @@ impl ImageSlots {
         boot_state: &ImageSlotBootState,
         slots: &[ImageSlotStatus; 2],
     ) -> Result<ImageSlotName, ImageSlotError> {
-        let name = lockkeeper_slots::select_writable_image_slot(slots, boot_state)
+        let name = lockkeeper_image_slots::select_writable_image_slot(slots, boot_state)
             .map_err(ImageSlotRefusal::State)?;
         for ImageSlotStatus { state, record, .. } in slots {
             if let (ImageSlotState::Bad(_), Some(record)) = (state, record) {

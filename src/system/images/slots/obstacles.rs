@@ -13,7 +13,7 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     mounts,
 };
-use lockkeeper_slots::{
+use lockkeeper_image_slots::{
     TrialBootMethod,
     fstab::{self, IMAGE_SLOT_MOUNT_POINTS},
 };

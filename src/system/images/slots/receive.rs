@@ -8,9 +8,9 @@ use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::executor::MissingImageData;
 use lockkeeper_core::packages::plan::{PlanId, SystemImage};
 use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
+use lockkeeper_image_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus};
 use lockkeeper_packages::plans;
 use lockkeeper_releases::index::ChunkIndex;
-use lockkeeper_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus};
 use serde::{Deserialize, Serialize};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, incoming::IncomingImage};

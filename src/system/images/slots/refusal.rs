@@ -5,8 +5,8 @@ use std::{io, path::PathBuf};
 use jiff::Timestamp;
 use lockkeeper_boot::secure_boot::KernelRejection;
 use lockkeeper_core::{packages::plan::PlanId, text};
+use lockkeeper_image_slots::{ImageSlotName, ImageSlotStateError, accounts::AccountConflict};
 use lockkeeper_releases::ChannelDocumentError;
-use lockkeeper_slots::{ImageSlotName, ImageSlotStateError, accounts::AccountConflict};
 
 use super::{files::GRUB_MENU_PATH, obstacles::SlotAdoptionObstacle};
 

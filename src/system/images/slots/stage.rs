@@ -4,7 +4,9 @@
 use std::{fs, path::Path};
 
 use lockkeeper_host::state_file;
-use lockkeeper_slots::{FailedImagePolicy, ImageSlotBootState, ImageSlotName, StagedImageRecord};
+use lockkeeper_image_slots::{
+    FailedImagePolicy, ImageSlotBootState, ImageSlotName, StagedImageRecord,
+};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots, carry_over,

@@ -12,7 +12,7 @@ use lockkeeper_boot::{
     trial_timer,
 };
 use lockkeeper_host::state_file;
-use lockkeeper_slots::{ImageSlotName, StagedImageRecord};
+use lockkeeper_image_slots::{ImageSlotName, StagedImageRecord};
 use rustix::{
     fs::syncfs,
     mount::{MountFlags, UnmountFlags, mount, unmount},

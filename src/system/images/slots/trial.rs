@@ -5,8 +5,8 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use lockkeeper_boot::boot_loader::boot_variables::BootVariable;
 use lockkeeper_host::layout::EXECUTOR_STATE_DIR;
+use lockkeeper_image_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, StagedImageRecord};
 use lockkeeper_packages::plans::{self, TransactionDirection};
-use lockkeeper_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, StagedImageRecord};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots};
 
@@ -345,7 +345,7 @@ impl ImageSlots {
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_slots::{FailedImagePolicy, TrialBootMethod};
+    use lockkeeper_image_slots::{FailedImagePolicy, TrialBootMethod};
 
     use super::*;
     use crate::slots::fixture::{SlotTestMachine, assert_refused};

@@ -52,7 +52,7 @@ use lockkeeper_host::{
     layout::SLOT_RUNTIME_DIR,
     state_file::{self, StateFileError, fsync_parent_dir},
 };
-use lockkeeper_slots::{
+use lockkeeper_image_slots::{
     ImageSlotBootState, ImageSlotName, ImageSlotOnDisk, StagedImageRecord, TrialBootMethod,
 };
 

@@ -2,7 +2,7 @@
 //! image, and the previous default.
 
 use lockkeeper_host::state_file::{self, StateFileError};
-use lockkeeper_slots::{ImageSlotName, TrialBootMethod};
+use lockkeeper_image_slots::{ImageSlotName, TrialBootMethod};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{

@@ -1,6 +1,6 @@
 //! Tests reading and writing the state of image slots.
 
-use lockkeeper_slots::{ImageSlotState, derive_image_slot_state};
+use lockkeeper_image_slots::{ImageSlotState, derive_image_slot_state};
 
 use super::*;
 
