@@ -13,7 +13,7 @@ use lockkeeper_fleet::{
     record::{NodeTimings, NodeUpdateStatus, PendingMaintenance},
 };
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     application::Application,
     fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
     turn::{GROUP_POLL_INTERVAL, ROLL_CALL_INTERVAL},
@@ -30,7 +30,7 @@ const TURN: Duration = Duration::from_secs(3);
 const ARRIVING: usize = 200;
 
 struct Machine {
-    store: SlotStore,
+    store: LockStore,
     claim: LockSlotHolder,
     groups: [String; 1],
 }
@@ -90,7 +90,7 @@ impl Machine {
 
     /// Looks for roll calls, reads its group every minute, and reports when the hub has told it to.
     async fn live(&self, offset: Duration) {
-        let SlotStore::FleetLock(hub) = &self.store else { return };
+        let LockStore::FleetLock(hub) = &self.store else { return };
         let polls = async {
             sleep(offset).await;
             loop {
@@ -137,7 +137,7 @@ async fn main() {
             timeout: Duration::from_secs(60),
             interval: Duration::from_secs(30),
         };
-        let store = SlotStore::FleetLock(FleetLockStore::new(&server).for_agent(&dir, "default"));
+        let store = LockStore::FleetLock(FleetLockStore::new(&server).for_agent(&dir, "default"));
         let machine =
             Arc::new(Machine { store, claim: claims::holder(&id), groups: ["default".to_owned()] });
         let (arrival, granted) =

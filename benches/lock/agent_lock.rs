@@ -6,7 +6,7 @@ use anyhow::Result;
 use jiff::Timestamp;
 use lockkeeper_core::lock::semaphore::LockSlotHolder;
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 
@@ -17,7 +17,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One node's lock client, with its own etcd connection.
 pub struct Node {
-    store: SlotStore,
+    store: LockStore,
     groups: [String; 1],
     claim: LockSlotHolder,
 }
@@ -26,7 +26,7 @@ impl Node {
     pub async fn connect(url: &str, group: &str, node: &str) -> Result<Self> {
         let access = EtcdConnectionSettings::insecure(&[url.to_owned()], REQUEST_TIMEOUT);
         let store = EtcdStore::new(&access, "/lockkeeper/v1");
-        let store = SlotStore::Etcd(store);
+        let store = LockStore::Etcd(store);
         let groups = [group.to_owned()];
         store.view_groups(&groups).await?;
         let claim = LockSlotHolder {

@@ -5,7 +5,7 @@ use std::thread;
 
 use anyhow::{Result, bail};
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire,
 };
@@ -25,7 +25,7 @@ pub async fn start_hub(endpoint: &str) -> Result<String> {
     let (url_tx, url_rx) = tokio::sync::oneshot::channel();
     thread::spawn(move || {
         runtime.block_on(async {
-            let _ = url_tx.send(serve(SlotStore::Etcd(store), NO_DELAY_POLICY).await);
+            let _ = url_tx.send(serve(LockStore::Etcd(store), NO_DELAY_POLICY).await);
             std::future::pending::<()>().await;
         });
     });

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{change::SemaphoreAdminOp, semaphore::GroupHalt};
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use support::trace::Intent;
 use tokio::time::sleep;
 
@@ -21,7 +21,7 @@ const MANUAL_NODE_ID: &str = "by-hand";
 
 pub struct Admin {
     scene: Arc<RoundContext>,
-    store: SlotStore,
+    store: LockStore,
     scribe: IntentLog,
 }
 

@@ -8,7 +8,7 @@ use lockkeeper_core::lock::{
     semaphore::LockSlotHolder,
 };
 use lockkeeper_lock::{
-    FencingToken, LockStoreError, SlotStore,
+    FencingToken, LockStore, LockStoreError,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
@@ -32,9 +32,9 @@ const TICKET_TTL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Creates a lock store without cached state, like that of a freshly started agent.
-pub fn new_store(endpoints: &[String], prefix: &str) -> SlotStore {
+pub fn new_store(endpoints: &[String], prefix: &str) -> LockStore {
     let store = EtcdStore::new(&EtcdConnectionSettings::insecure(endpoints, CALL_TIMEOUT), prefix);
-    SlotStore::Etcd(store.with_ticket_ttl(TICKET_TTL))
+    LockStore::Etcd(store.with_ticket_ttl(TICKET_TTL))
 }
 
 pub fn agent_name(agent: usize) -> String {
@@ -195,7 +195,7 @@ impl Agent {
         }
     }
 
-    fn store(&self) -> SlotStore {
+    fn store(&self) -> LockStore {
         new_store(&self.endpoints, &self.scene.prefix)
     }
 

@@ -24,7 +24,7 @@ use lockkeeper_core::{
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_images::storage::SlotStorage;
-use lockkeeper_lock::{NodeRecord, SlotStore, parse_stored_semaphore};
+use lockkeeper_lock::{LockStore, NodeRecord, parse_stored_semaphore};
 use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_workloads::{container_images::journal, record::WorkloadRecord};
 use serde::{Serialize, de::DeserializeOwned};
@@ -210,7 +210,7 @@ async fn hub_database_from_releases_keeps_its_slot_holders() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("slots.redb");
         fs::copy(release.join("hub/slots.redb"), &file).unwrap();
-        let store = SlotStore::Local(
+        let store = LockStore::Local(
             lockkeeper_hub::database::open_embedded_lock_store(&file, Duration::from_secs(60))
                 .unwrap(),
         );

@@ -7,7 +7,7 @@ use lockkeeper_hub::{
     FleetLockRequestHandler, HubServer, ListenerSecrets, QueueTimingPolicy, ServerLimits,
 };
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     fleetlock::{FleetLockServer as Reach, FleetLockStore},
 };
 use tokio::sync::watch;
@@ -20,14 +20,14 @@ pub const NO_DELAY_POLICY: QueueTimingPolicy = QueueTimingPolicy {
 };
 
 /// Serves `store` until the test ends, and returns the hub's URL.
-pub async fn serve(store: SlotStore, rules: QueueTimingPolicy) -> String {
+pub async fn serve(store: LockStore, rules: QueueTimingPolicy) -> String {
     serve_with_config(store, rules, &HubSettings::default(), ServerLimits::default()).await
 }
 
 /// Like [`serve`], but with the secrets configured in `hub` and the given limits.
 #[expect(clippy::unused_async, reason = "it must run inside the runtime")]
 pub async fn serve_with_config(
-    store: SlotStore,
+    store: LockStore,
     rules: QueueTimingPolicy,
     hub: &HubSettings,
     limits: ServerLimits,
@@ -58,8 +58,8 @@ pub fn client_settings(url: &str) -> Reach {
 }
 
 /// Returns lockkeeper's own `FleetLock` client for the hub at `url`.
-pub fn client(url: &str) -> SlotStore {
-    SlotStore::FleetLock(FleetLockStore::new(&client_settings(url)))
+pub fn client(url: &str) -> LockStore {
+    LockStore::FleetLock(FleetLockStore::new(&client_settings(url)))
 }
 
 /// Returns `rules` with the given settle time.

@@ -4,9 +4,9 @@ use lockkeeper_fleet::overview::FleetMachine;
 use lockkeeper_host::clock;
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
 
-use super::{SlotStore, error::LockStoreError, local::canaries::CanaryFiles};
+use super::{LockStore, error::LockStoreError, local::canaries::CanaryFiles};
 
-impl SlotStore {
+impl LockStore {
     /// Publishes the package versions with which this canary node is healthy, for the nodes that
     /// follow `group`.
     pub async fn publish_canary_record(

@@ -6,7 +6,7 @@ use lockkeeper_config::settings::{ReportTarget, Settings, Strategy};
 use lockkeeper_host::node;
 
 use super::{
-    SlotStore,
+    LockStore,
     document_dir::DocumentDir,
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::{AddressReader, FleetLockServer, FleetLockStore},
@@ -15,20 +15,20 @@ use super::{
 
 /// Creates the agent's lock store. Unlike a command's, it writes down what a hub has told it.
 #[must_use]
-pub fn agent_lock_store(settings: &Settings, dir: &Path) -> SlotStore {
+pub fn agent_lock_store(settings: &Settings, dir: &Path) -> LockStore {
     for_agent(lock_store_from_settings(settings, dir), dir, settings.lock.groups.first())
 }
 
 /// Like [`agent_lock_store`], for [`report_store_from_settings`].
 #[must_use]
-pub fn agent_report_store(settings: &Settings, dir: &Path) -> Option<SlotStore> {
+pub fn agent_report_store(settings: &Settings, dir: &Path) -> Option<LockStore> {
     Some(for_agent(report_store_from_settings(settings, dir)?, dir, None))
 }
 
-fn for_agent(store: SlotStore, dir: &Path, group: Option<&String>) -> SlotStore {
+fn for_agent(store: LockStore, dir: &Path, group: Option<&String>) -> LockStore {
     match store {
-        SlotStore::FleetLock(hub) => {
-            SlotStore::FleetLock(hub.for_agent(dir, group.map_or("", String::as_str)))
+        LockStore::FleetLock(hub) => {
+            LockStore::FleetLock(hub.for_agent(dir, group.map_or("", String::as_str)))
         }
         store => store,
     }
@@ -36,10 +36,10 @@ fn for_agent(store: SlotStore, dir: &Path, group: Option<&String>) -> SlotStore 
 
 /// Creates a client of the configured hub that has the administrator's token in `token_file`.
 #[must_use]
-pub fn administrator_store(settings: &Settings, dir: &Path, token_file: &Path) -> SlotStore {
+pub fn administrator_store(settings: &Settings, dir: &Path, token_file: &Path) -> LockStore {
     let mut settings = settings.clone();
     settings.fleet_lock.token_file = Some(token_file.to_owned());
-    SlotStore::FleetLock(
+    LockStore::FleetLock(
         fleet_lock_store(&settings, dir).following_moves(dir, AddressReader::Administrator),
     )
 }
@@ -47,33 +47,33 @@ pub fn administrator_store(settings: &Settings, dir: &Path, token_file: &Path) -
 /// Creates the lock store for the configured strategy. `dir` is the directory for local state
 /// files.
 #[must_use]
-pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
+pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> LockStore {
     match settings.strategy {
-        Strategy::EtcdLock => SlotStore::Etcd(
+        Strategy::EtcdLock => LockStore::Etcd(
             etcd_store(settings).with_max_ignored_overdue(settings.lock.quarantine_limit()),
         ),
         Strategy::FleetLock => {
             let store = fleet_lock_store(settings, dir).with_state_dir(dir);
             // The Zincati id is derived from the machine id, without which the agent does not
             // start.
-            SlotStore::FleetLock(match node::zincati_id() {
+            LockStore::FleetLock(match node::zincati_id() {
                 Ok(id) => store.with_third_party_id(id),
                 Err(_) => store,
             })
         }
         Strategy::Off | Strategy::Reboot => {
-            SlotStore::Local(LocalStore::new(dir.join("local-slots.json")))
+            LockStore::Local(LocalStore::new(dir.join("local-slots.json")))
         }
     }
 }
 
 /// Creates the store to which a machine without a fleet's lock reports, if it does.
 #[must_use]
-pub fn report_store_from_settings(settings: &Settings, dir: &Path) -> Option<SlotStore> {
+pub fn report_store_from_settings(settings: &Settings, dir: &Path) -> Option<LockStore> {
     match settings.report_target() {
         ReportTarget::None => None,
-        ReportTarget::Etcd => Some(SlotStore::Etcd(etcd_store(settings))),
-        ReportTarget::Hub => Some(SlotStore::FleetLock(fleet_lock_store(settings, dir))),
+        ReportTarget::Etcd => Some(LockStore::Etcd(etcd_store(settings))),
+        ReportTarget::Hub => Some(LockStore::FleetLock(fleet_lock_store(settings, dir))),
     }
 }
 

@@ -6,12 +6,12 @@
 use futures_util::{StreamExt as _, stream};
 use lockkeeper_fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents};
 
-use super::{SlotStore, document_dir::DocumentDir, error::LockStoreError};
+use super::{LockStore, document_dir::DocumentDir, error::LockStoreError};
 
 /// etcd prepares the next batches of documents while one is visited.
 const CONCURRENT_ETCD_READS: usize = 3;
 
-impl SlotStore {
+impl LockStore {
     /// Returns those of up to [`DOCUMENTS_PER_REQUEST`] documents that the store has.
     pub async fn read_documents(&self, ids: &[DocumentId]) -> Result<Documents, LockStoreError> {
         match self {

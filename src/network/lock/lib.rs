@@ -1,5 +1,5 @@
 //! Storage backends for the fleet's reboot lock: etcd, a FleetLock server, or local storage (a file
-//! for one machine, a database for the hub). [`SlotStore`] is the common interface.
+//! for one machine, a database for the hub). [`LockStore`] is the common interface.
 //!
 //! The stores also hold each node's status record. The semaphore's rules are in
 //! `lockkeeper_core::lock`, and `tests/servers/lock_contract` checks that all stores behave alike.
@@ -50,14 +50,14 @@ mod values;
 
 /// A storage backend with one semaphore per lock group. Clones refer to the same store.
 #[derive(Clone, Debug)]
-pub enum SlotStore {
+pub enum LockStore {
     Etcd(etcd::EtcdStore),
     /// A file or an embedded database on this machine.
     Local(local::LocalStore),
     FleetLock(fleetlock::FleetLockStore),
 }
 
-impl SlotStore {
+impl LockStore {
     /// Joins the queues of all `groups` and waits, without a timeout, for a lock slot in each.
     /// Waiters are served in order, and get all their slots atomically.
     ///
@@ -67,7 +67,7 @@ impl SlotStore {
     /// ticket and its predecessor. `claim.since` is advanced by the time spent waiting.
     ///
     /// The future may be dropped at any await point. The caller must then call
-    /// [`SlotStore::leave_queues`].
+    /// [`LockStore::leave_queues`].
     ///
     /// # Errors
     /// `Refused` if another machine uses this node id, `Unusable` if retrying would not help.
@@ -156,7 +156,7 @@ impl SlotStore {
     }
 
     /// Removes a polling claim from the queue and releases its lock slot, like
-    /// [`SlotStore::release_slots`]. Returns whether the claim held a slot.
+    /// [`LockStore::release_slots`]. Returns whether the claim held a slot.
     ///
     /// Succeeds without a write if there is nothing to remove. Safe to retry after an error.
     pub async fn end_polled_claim(

@@ -20,11 +20,11 @@ use lockkeeper_host::clock;
 use tracing::warn;
 
 use super::{
-    SlotStore, error::LockStoreError, fleetlock::wire::FLEET_LOCK_NONCE,
+    LockStore, error::LockStoreError, fleetlock::wire::FLEET_LOCK_NONCE,
     local::clients::HubClientRecords,
 };
 
-impl SlotStore {
+impl LockStore {
     /// Reads all machines and all lock groups of the fleet.
     pub async fn read_fleet(&self) -> Result<Fleet, LockStoreError> {
         if let Self::FleetLock(store) = self {

@@ -6,7 +6,7 @@ use lockkeeper_core::quarantine::{Lift, Quarantine, QuarantineChange};
 use lockkeeper_host::clock;
 
 use super::{
-    SlotStore,
+    LockStore,
     error::LockStoreError,
     fleetlock::wire::{HUB_QUARANTINE_URL_PATH, QuarantineRequest},
     stored::SharedValue,
@@ -16,7 +16,7 @@ impl SharedValue for Quarantine {
     const NAME: &str = "quarantine";
 }
 
-impl SlotStore {
+impl LockStore {
     /// Returns the quarantine, or `None` if the store cannot keep one: it is a third-party FleetLock
     /// server, or a hub that is too old.
     pub async fn read_quarantine(&self) -> Result<Option<Quarantine>, LockStoreError> {

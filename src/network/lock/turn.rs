@@ -21,7 +21,7 @@ use lockkeeper_host::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    LockStoreError, SharedValue, SlotStore,
+    LockStore, LockStoreError, SharedValue,
     application::{Application, Objection},
     fleetlock::wire::{HUB_TURN_URL_PATH, TurnRequest},
 };
@@ -68,7 +68,7 @@ impl RollCalls {
     }
 }
 
-impl SlotStore {
+impl LockStore {
     /// Returns why the machine may not begin now. If it may, and holds its slot, its first trial has begun.
     /// A single machine, a third-party server and a hub before 0.4 never object.
     pub async fn apply_for_turn(

@@ -5,13 +5,13 @@ use lockkeeper_core::lock::semaphore::GroupViews;
 use lockkeeper_fleet::shared_settings::{SharedSetting, SharedSettings};
 use lockkeeper_host::clock;
 
-use super::{SlotStore, error::LockStoreError, stored::SharedValue};
+use super::{LockStore, error::LockStoreError, stored::SharedValue};
 
 impl SharedValue for SharedSettings {
     const NAME: &str = "settings";
 }
 
-impl SlotStore {
+impl LockStore {
     /// Returns the value, and the revision of the whole store, which rises with each change to it.
     pub async fn read_value<T: SharedValue>(&self) -> Result<(T, i64), LockStoreError> {
         match self {

@@ -9,7 +9,7 @@ use lockkeeper_fleet::{
     problems::ProblemKind,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::LockStore;
 use tracing::{debug, error, info};
 
 use super::{
@@ -24,7 +24,7 @@ const HUB_INTERVAL: Duration = Duration::from_secs(300);
 /// Runs until the future is dropped. A machine reports on itself, and a hub, whose `own_fleet` is empty, on the
 /// machines that have fallen silent.
 pub(super) async fn raise_alarms(
-    store: &SlotStore,
+    store: &LockStore,
     mut delivery: DeliveryClient,
     file: &Path,
     own_fleet: impl Fn() -> Fleet,

@@ -7,7 +7,7 @@ use lockkeeper_core::error::format_error_chain;
 use lockkeeper_fleet::messages::outbox::{NotificationOutbox, OUTBOX_SCHEMA};
 use lockkeeper_host::state_file;
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     etcd::{EtcdStore, election::NotificationSenderTerm},
 };
 use tracing::warn;
@@ -27,11 +27,11 @@ enum OutboxStorage<'a> {
 impl<'a> OutboxLease<'a> {
     /// Waits until `name` has the right to send notifications, then loads the outbox.
     pub(super) async fn acquire(
-        store: &'a SlotStore,
+        store: &'a LockStore,
         file: &'a Path,
         name: &str,
     ) -> Result<Self, LockStoreError> {
-        let SlotStore::Etcd(etcd) = store else { return Ok(Self::of_file(file)) };
+        let LockStore::Etcd(etcd) = store else { return Ok(Self::of_file(file)) };
         let storage =
             OutboxStorage::Etcd(etcd, Box::pin(etcd.campaign_for_notification_sender(name)).await?);
         let outbox = etcd.read_notification_outbox().await?;
@@ -77,40 +77,40 @@ impl<'a> OutboxLease<'a> {
 /// Returns the reasons why notifications cannot be delivered, no matter which process sends them.
 /// `file` is the caller's own outbox file, if the caller is configured to send.
 pub async fn delivery_problems(
-    store: &SlotStore,
+    store: &LockStore,
     file: Option<&Path>,
 ) -> Result<Vec<String>, LockStoreError> {
     match store {
-        SlotStore::Etcd(etcd) if etcd.has_notification_sender().await? => {
+        LockStore::Etcd(etcd) if etcd.has_notification_sender().await? => {
             Ok(etcd.read_notification_outbox().await?.delivery_problems())
         }
-        SlotStore::Etcd(_) => Ok(Vec::new()),
-        SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => {
+        LockStore::Etcd(_) => Ok(Vec::new()),
+        LockStore::FleetLock(hub) if hub.hub_sends_notifications() => {
             hub.notification_delivery_problems().await
         }
-        SlotStore::Local(_) | SlotStore::FleetLock(_) => {
+        LockStore::Local(_) | LockStore::FleetLock(_) => {
             Ok(file.map(read_outbox).unwrap_or_default().delivery_problems())
         }
     }
 }
 
 /// Returns whether an agent in etcd, or the hub, sends the fleet's notifications.
-pub async fn has_fleet_sender(store: &SlotStore) -> Result<bool, LockStoreError> {
+pub async fn has_fleet_sender(store: &LockStore) -> Result<bool, LockStoreError> {
     match store {
-        SlotStore::Etcd(etcd) => etcd.has_notification_sender().await,
-        SlotStore::FleetLock(hub) => Ok(hub.hub_sends_notifications()),
-        SlotStore::Local(_) => Ok(false),
+        LockStore::Etcd(etcd) => etcd.has_notification_sender().await,
+        LockStore::FleetLock(hub) => Ok(hub.hub_sends_notifications()),
+        LockStore::Local(_) => Ok(false),
     }
 }
 
 /// Returns what the sender last had to tell the dead man's switch. `store` is needed only with etcd.
 pub async fn current_alarm(
-    store: Option<&SlotStore>,
+    store: Option<&LockStore>,
     file: &Path,
 ) -> Result<String, LockStoreError> {
     let outbox = match store {
-        Some(SlotStore::Etcd(etcd)) => etcd.read_notification_outbox().await?,
-        Some(SlotStore::FleetLock(hub)) if hub.hub_sends_notifications() => {
+        Some(LockStore::Etcd(etcd)) => etcd.read_notification_outbox().await?,
+        Some(LockStore::FleetLock(hub)) if hub.hub_sends_notifications() => {
             let message =
                 "the hub sends the pings; test them there with lockkeeper-hub --notify-test"
                     .to_owned();

@@ -9,7 +9,7 @@ use lockkeeper_core::lock::{
     semaphore::{GroupHalt, GroupViews},
 };
 use lockkeeper_fleet::{messages::outbox::NotificationOutbox, overview::Fleet};
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use tokio::time::Instant;
 
 /// Interval between reads of all node records while the halts and overdue holders are unchanged.
@@ -35,7 +35,7 @@ impl FleetPoller {
     /// changed, or a full read is due.
     pub(super) async fn poll_fleet(
         &mut self,
-        store: &SlotStore,
+        store: &LockStore,
         by: &str,
         outbox: &NotificationOutbox,
         hub_halt: Option<GroupHalt>,
@@ -73,7 +73,7 @@ impl FleetPoller {
     /// the server while it is idle or queued with no unresolved rollback.
     pub(super) async fn poll_own_machine(
         &mut self,
-        store: &SlotStore,
+        store: &LockStore,
         mut own: Fleet,
     ) -> Result<Fleet, LockStoreError> {
         let Some(machine) = own.machines.values().next() else { return Ok(own) };

@@ -19,7 +19,7 @@ use lockkeeper_fleet::{
     overview::Fleet,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{DocumentDir, LockStoreError, SlotStore};
+use lockkeeper_lock::{DocumentDir, LockStore, LockStoreError};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -41,7 +41,7 @@ const DEAD_MANS_SWITCH_PING_INTERVAL: Duration = Duration::from_secs(240);
 #[derive(Debug)]
 pub struct NotificationSender {
     /// The lock store from which the fleet is read.
-    pub store: SlotStore,
+    pub store: LockStore,
     pub delivery: DeliveryClient,
     /// Path of the outbox file, which is used unless the store is etcd.
     pub outbox_file: PathBuf,
@@ -80,7 +80,7 @@ impl NotificationSender {
             let file = self.outbox_file.with_extension("alarms.json");
             return Box::pin(raise_alarms(&self.store, self.delivery, &file, own_fleet)).await;
         }
-        if matches!(self.store, SlotStore::FleetLock(_)) {
+        if matches!(self.store, LockStore::FleetLock(_)) {
             // Wait for the hub's response to the first node record, which says whether the hub
             // sends notifications.
             sleep(LOCK_STORE_POLL_INTERVAL).await;
@@ -114,8 +114,8 @@ impl NotificationSender {
     ) -> Result<(), LockStoreError> {
         let destinations = self.delivery.notify.destinations();
         let fleet = match &self.store {
-            SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => return Ok(()),
-            SlotStore::FleetLock(_) => Some(
+            LockStore::FleetLock(hub) if hub.hub_sends_notifications() => return Ok(()),
+            LockStore::FleetLock(_) => Some(
                 state
                     .poller
                     .poll_own_machine(&self.store, own_fleet().with_only_own_failures())
@@ -165,7 +165,7 @@ impl NotificationSender {
         let mut cycles = DigestCycles::new(fleet, since, now);
         let logs = cycles.logs_to_read();
         match (&self.store, &self.own_documents) {
-            (SlotStore::FleetLock(_), Some(own)) => {
+            (LockStore::FleetLock(_), Some(own)) => {
                 for (id, log) in own.read_all(&logs) {
                     cycles.add_log(id, &log);
                 }

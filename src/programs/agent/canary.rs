@@ -15,7 +15,7 @@ use lockkeeper_host::{
     clock,
     state_file::{self, StateFileError},
 };
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use lockkeeper_packages::PackageError;
 use lockkeeper_selection::canary::{
     CANARY_RECORD_SCHEMA, CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions,
@@ -50,7 +50,7 @@ impl CanaryPublisher {
     /// published.
     pub(super) async fn publish_if_changed(
         &self,
-        store: &SlotStore,
+        store: &LockStore,
         groups: &[String],
         node: &str,
         verified: CanaryVerifiedVersions,
@@ -58,7 +58,7 @@ impl CanaryPublisher {
     ) -> Result<(), CanaryError> {
         let publication = (groups.to_vec(), verified, loss_count);
         // A hub does not tell its clients when it has lost its data, so it gets the record each time.
-        let uses_hub = matches!(store, SlotStore::FleetLock(_));
+        let uses_hub = matches!(store, LockStore::FleetLock(_));
         if !uses_hub && self.last_published().as_ref() == Some(&publication) {
             return Ok(());
         }
@@ -111,7 +111,7 @@ pub(super) async fn update_verified_versions(
 /// canary is reporting. Returns `None` if this node follows no group. The verified versions are
 /// saved in `state_dir`, each with the time it was first seen.
 pub(super) async fn load_soaked_versions(
-    store: &SlotStore,
+    store: &LockStore,
     canary: &CanarySettings,
     state_dir: &Path,
 ) -> Result<Option<(SoakedVersions, Option<Verdict>)>, CanaryError> {

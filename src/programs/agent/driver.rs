@@ -36,7 +36,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::duplicates;
 use lockkeeper_host::{boot::boot_id, node};
-use lockkeeper_lock::{SlotStore, configured, turn::GROUP_POLL_INTERVAL};
+use lockkeeper_lock::{LockStore, configured, turn::GROUP_POLL_INTERVAL};
 use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
 use lockkeeper_workloads::container_images::pull;
 use sd_notify::NotifyState;
@@ -85,7 +85,7 @@ pub struct Agent {
     config_problem: Option<String>,
     policy: Policy,
     state: State,
-    store: Arc<SlotStore>,
+    store: Arc<LockStore>,
     last_store_poll: Option<MonotonicTime>,
     overdue: OverdueHolderTracker,
     halts: HaltExpiryTracker,

@@ -7,7 +7,7 @@ use lockkeeper_config::settings::{
     EtcdSettings, FleetLockSettings, ReportTarget, Settings, Strategy,
 };
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
-use lockkeeper_lock::{NodeRecord, SlotStore, configured};
+use lockkeeper_lock::{LockStore, NodeRecord, configured};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
 
@@ -17,7 +17,7 @@ use super::{input::DriverInput, publisher::NodeRecordPublisher};
 pub(super) struct FleetReport {
     node: String,
     settings: (ReportTarget, EtcdSettings, FleetLockSettings),
-    pub store: Arc<SlotStore>,
+    pub store: Arc<LockStore>,
     publisher: NodeRecordPublisher,
 }
 

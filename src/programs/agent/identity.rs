@@ -14,7 +14,7 @@ use lockkeeper_core::{
     time::{BootId, Now},
 };
 use lockkeeper_host::{node, state_file};
-use lockkeeper_lock::{SlotStore, configured, fleetlock};
+use lockkeeper_lock::{LockStore, configured, fleetlock};
 use tracing::warn;
 
 use super::{error::AgentError, reporter};
@@ -61,7 +61,7 @@ async fn discard_vm_template_files(
     }
     // A local lock was copied with the disk. The template machine releases its slot only in its own
     // copy, so release it here too.
-    if let (store @ SlotStore::Local(_), Some(identity)) =
+    if let (store @ LockStore::Local(_), Some(identity)) =
         (configured::lock_store_from_settings(settings, dir), &template.identity)
     {
         let (groups, node) = (settings.lock_groups(), &identity.fingerprint.node);

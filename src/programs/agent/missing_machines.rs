@@ -12,7 +12,7 @@ use lockkeeper_fleet::missing::{
     MachineSilence, MissingMachineAction, MissingMachinePolicy, decide_missing_machine_action,
     is_about_to_be_forgotten,
 };
-use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError, NodeRecord};
 use tokio::{
     sync::{OnceCell, watch},
     time::timeout,
@@ -50,7 +50,7 @@ pub(super) async fn watch_for_missing_machines(
 
 struct MissingMachineScan<'a> {
     bus: &'a Connection,
-    store: &'a SlotStore,
+    store: &'a LockStore,
     /// The records of all nodes in the fleet, loaded on first use.
     records: OnceCell<BTreeMap<String, NodeRecord>>,
     rules: MissingMachinePolicy,

@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use lockkeeper_lock::{SlotStore, configured};
+use lockkeeper_lock::{LockStore, configured};
 use lockkeeper_notify::{DeliveryClient, NotificationSender};
 use tokio::sync::watch;
 
@@ -32,7 +32,7 @@ pub(super) async fn run_notification_sender(
     loop {
         let initial = snapshots.borrow().clone();
         let sender = NotificationSender {
-            store: SlotStore::clone(&initial.store),
+            store: LockStore::clone(&initial.store),
             delivery: notification_client(&initial),
             outbox_file: state_dir.join(NOTIFICATION_OUTBOX_FILE),
             own_documents: Some(configured::own_documents(&state_dir)),

@@ -18,7 +18,7 @@ use lockkeeper_core::{
     },
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
 
@@ -69,7 +69,7 @@ pub(super) fn take_own_order(
 pub(super) fn withdraw_order_after_failure(
     old: &State,
     new: &State,
-    store: &Arc<SlotStore>,
+    store: &Arc<LockStore>,
     name: &str,
 ) {
     let has_failed = |state: &State| matches!(state.phase, Phase::Failed { .. });
@@ -88,7 +88,7 @@ pub(super) fn withdraw_order_after_failure(
 }
 
 async fn withdraw_order(
-    store: &SlotStore,
+    store: &LockStore,
     id: Timestamp,
     by: Author,
 ) -> Result<(), LockStoreError> {

@@ -5,7 +5,7 @@ use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
 use lockkeeper_fleet::documents::DocumentId;
 use lockkeeper_host::node;
-use lockkeeper_lock::{DocumentDir, NodeRecord, SlotStore, configured};
+use lockkeeper_lock::{DocumentDir, LockStore, NodeRecord, configured};
 use tokio::{
     sync::{mpsc::UnboundedSender, watch},
     time::Instant,
@@ -23,7 +23,7 @@ const DOCUMENT_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub struct PendingNodeRecord {
     /// Sequence number, incremented for each new record.
     pub sequence: u64,
-    pub store: Arc<SlotStore>,
+    pub store: Arc<LockStore>,
     pub record: NodeRecord,
 }
 
@@ -65,7 +65,7 @@ impl NodeRecordPublisher {
     }
 
     /// Queues `record` for publication, unless it is identical to the previous one.
-    pub fn queue_record(&self, store: &Arc<SlotStore>, record: NodeRecord) {
+    pub fn queue_record(&self, store: &Arc<LockStore>, record: NodeRecord) {
         let record = NodeRecord { instance: self.instance.clone(), ..record };
         self.pending.send_if_modified(|item| {
             let same = item
@@ -88,7 +88,7 @@ impl NodeRecordPublisher {
     /// Waits until the most recently queued record has been published.
     pub(crate) async fn wait_until_published(&self) {
         // On a FleetLock server the record is only informational, so a cycle does not wait for it.
-        let awaited = |item: &&PendingNodeRecord| !matches!(*item.store, SlotStore::FleetLock(_));
+        let awaited = |item: &&PendingNodeRecord| !matches!(*item.store, LockStore::FleetLock(_));
         let sequence =
             self.pending.borrow().as_ref().filter(awaited).map_or(0, |item| item.sequence);
         let mut status = self.status.clone();
@@ -105,7 +105,7 @@ impl NodeRecordPublisher {
 /// Publishes the documents that the record refers to, whenever they have changed.
 struct DocumentPublisher {
     own: DocumentDir,
-    published: Option<(Vec<DocumentId>, Arc<SlotStore>, Instant)>,
+    published: Option<(Vec<DocumentId>, Arc<LockStore>, Instant)>,
 }
 
 impl DocumentPublisher {
@@ -170,10 +170,10 @@ async fn run_node_record_publisher(
         };
         // Such a record is the machine's only sign of life, and failing checks do not change it.
         let is_relayed =
-            item.record.takes_no_slot() || matches!(*item.store, SlotStore::FleetLock(_));
+            item.record.takes_no_slot() || matches!(*item.store, LockStore::FleetLock(_));
         let own = item.record.report.as_ref().and_then(|report| report.timings.report);
         let interval = match &*item.store {
-            SlotStore::FleetLock(hub) => hub.next_report_secs().or(own),
+            LockStore::FleetLock(hub) => hub.next_report_secs().or(own),
             _ => own,
         };
         let changed = match pause {

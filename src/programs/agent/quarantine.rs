@@ -9,7 +9,7 @@ use lockkeeper_core::{
     error::format_error_chain,
     quarantine::{Lift, Quarantine, QuarantineChange},
 };
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use lockkeeper_selection::denied::DeniedUpdates;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::debug;
@@ -41,7 +41,7 @@ pub(super) fn describe(snapshot: &AgentSnapshot, stored: Option<Quarantine>) -> 
 
 /// Applies an administrator's change to the store, and returns the events that tell the state machine.
 pub(super) async fn apply_change(
-    store: &SlotStore,
+    store: &LockStore,
     change: QuarantineChange,
 ) -> Result<Vec<Event>, LockStoreError> {
     let read = store.change_quarantine(&change).await?.map(Event::QuarantineRead);
@@ -83,7 +83,7 @@ pub(super) async fn allow_lifted_kernel(
 pub(super) fn lift_proven_entries_after_check(
     (old, new): (&State, &State),
     name: &str,
-    store: &Arc<SlotStore>,
+    store: &Arc<LockStore>,
     inputs: &UnboundedSender<DriverInput>,
 ) {
     let Some(at) = new.preparation.last_ok.filter(|at| Some(*at) != old.preparation.last_ok) else {
@@ -107,7 +107,7 @@ pub(super) fn lift_proven_entries_after_check(
 /// `new` may have made this machine the last one. Runs in the background.
 pub(super) fn end_passed_entries_after_check(
     (old, new): (&State, &State),
-    store: &Arc<SlotStore>,
+    store: &Arc<LockStore>,
     publisher: &NodeRecordPublisher,
     inputs: &UnboundedSender<DriverInput>,
 ) {

@@ -36,7 +36,7 @@ use lockkeeper_fleet::{
     record::HolderActivity,
 };
 use lockkeeper_host::node;
-use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError, NodeRecord};
 use lockkeeper_notify as notify;
 use lockkeeper_selection::denied::DenialsToLift;
 use lockkeeper_workloads::outlook::RebootOutlook;
@@ -223,7 +223,7 @@ impl StatusMethods for AgentCallContext {
     async fn fleet_overview(&self) -> fdo::Result<Json<Fleet>> {
         let store = self.snapshots.borrow().fleet_store.clone();
         let fleet = store.read_fleet().await.map_err(lock_store_error_to_dbus)?;
-        to_json_reply(&Fleet { is_standalone: matches!(*store, SlotStore::Local(_)), ..fleet })
+        to_json_reply(&Fleet { is_standalone: matches!(*store, LockStore::Local(_)), ..fleet })
     }
 
     async fn metrics(&self) -> fdo::Result<String> {
@@ -538,7 +538,7 @@ fn staged_plan_id(snapshots: &watch::Receiver<AgentSnapshot>) -> Option<PlanId> 
 fn lock_store_and_group(
     snapshots: &watch::Receiver<AgentSnapshot>,
     group: &str,
-) -> (Arc<SlotStore>, String) {
+) -> (Arc<LockStore>, String) {
     let snapshot = snapshots.borrow();
     let first = || snapshot.settings.lock.groups.first().cloned().unwrap_or_default();
     let group = if group.is_empty() { first() } else { group.to_owned() };

@@ -13,7 +13,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::shared_settings::SharedSettings;
 use lockkeeper_host::state_file;
 use lockkeeper_lock::{
-    LockStoreError, SlotStore, etcd::recovery::EtcdMemory, fleetlock::access::short_digest,
+    LockStore, LockStoreError, etcd::recovery::EtcdMemory, fleetlock::access::short_digest,
 };
 use tokio::sync::{Mutex, mpsc::UnboundedSender};
 
@@ -34,7 +34,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 pub struct GroupReader {
     bus: zbus::Connection,
     inputs: UnboundedSender<DriverInput>,
-    store: Arc<SlotStore>,
+    store: Arc<LockStore>,
     groups: Vec<String>,
     etcd: EtcdMemory,
     config_root: PathBuf,
@@ -50,7 +50,7 @@ pub(super) struct GroupReading {
 impl GroupReader {
     pub(super) fn new(
         (bus, inputs): (&zbus::Connection, &UnboundedSender<DriverInput>),
-        store: &Arc<SlotStore>,
+        store: &Arc<LockStore>,
         settings: &Settings,
         paths: &AgentPaths,
         policy: &Policy,
@@ -77,7 +77,7 @@ impl GroupReader {
 
     /// If the settings have changed, the driver gets that news before any that the caller sends.
     pub(super) async fn read(&self) -> Result<GroupReading, LockStoreError> {
-        if let SlotStore::Etcd(etcd) = &*self.store {
+        if let LockStore::Etcd(etcd) = &*self.store {
             let _guard = ONE_AT_A_TIME.lock().await;
             Box::pin(self.etcd.compare(etcd)).await?;
         }
@@ -92,8 +92,8 @@ impl GroupReader {
     async fn update_copy(&self, new: &SharedSettings) -> Result<(), String> {
         let _guard = ONE_AT_A_TIME.lock().await;
         let fleet = match &*self.store {
-            SlotStore::FleetLock(hub) => hub.fleet_key(),
-            SlotStore::Etcd(_) | SlotStore::Local(_) => self.etcd.fleet.clone(),
+            LockStore::FleetLock(hub) => hub.fleet_key(),
+            LockStore::Etcd(_) | LockStore::Local(_) => self.etcd.fleet.clone(),
         };
         let old = load_shared_settings(&self.config_root);
         let is_same_fleet =

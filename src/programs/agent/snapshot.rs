@@ -25,7 +25,7 @@ use lockkeeper_core::{
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
 use lockkeeper_fleet::{overview::Fleet, record::HolderActivity};
-use lockkeeper_lock::{NodeRecord, SlotStore};
+use lockkeeper_lock::{LockStore, NodeRecord};
 use lockkeeper_releases::report::ChannelCheckReport;
 
 use super::{service_status::ServiceStatus, shared_settings::GroupReader};
@@ -53,9 +53,9 @@ pub struct AgentSnapshot {
     /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
     /// The active lock store.
-    pub store: Arc<SlotStore>,
+    pub store: Arc<LockStore>,
     /// The store that lists this machine's fleet: the lock store, or the one of `fleet.report_to`.
-    pub fleet_store: Arc<SlotStore>,
+    pub fleet_store: Arc<LockStore>,
     /// Reads the lock groups in that store. The driver fills it in.
     pub group_reader: Option<GroupReader>,
     /// The release of its channel that this machine runs.
@@ -72,7 +72,7 @@ impl AgentSnapshot {
         settings: &Arc<Settings>,
         now: Now,
         config_problem: Option<&str>,
-        store: &Arc<SlotStore>,
+        store: &Arc<LockStore>,
     ) -> Self {
         let mut explanation = explain_agent_state(state, policy, now);
         explanation.also.extend(config_problem.map(|why| {
@@ -129,7 +129,7 @@ impl AgentSnapshot {
         let (groups, quarantine) =
             (self.state.store.view.clone().unwrap_or_default(), self.state.quarantine.all());
         let fleet = Fleet::of_one((&self.node, record.clone()), groups, quarantine.entries.iter());
-        Fleet { is_standalone: matches!(*self.store, SlotStore::Local(_)), ..fleet }
+        Fleet { is_standalone: matches!(*self.store, LockStore::Local(_)), ..fleet }
     }
 
     /// Returns how many update checks have finished, including the staging that followed them.

@@ -11,7 +11,7 @@ use lockkeeper_core::lock::{
 use lockkeeper_fleet::{messages::outbox::TransportTestResult, overview::Fleet};
 use lockkeeper_host::{clock, state_file};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use lockkeeper_notify::{DeliveryClient, NoTransportConfigured, NotificationSender, current_alarm};
@@ -34,7 +34,7 @@ pub async fn send_test_notifications(
     let outbox = hub.notification_outbox_path().ok_or(NoTransportConfigured)?;
     let etcd =
         (hub.store == HubLockStoreKind::Etcd && hub.notify.ping_url_file.is_some()).then(|| {
-            SlotStore::Etcd(EtcdStore::new(
+            LockStore::Etcd(EtcdStore::new(
                 &EtcdConnectionSettings::from(&hub.etcd),
                 &hub.etcd.prefix,
             ))
@@ -46,7 +46,7 @@ pub async fn send_test_notifications(
 }
 
 /// Spawns the background tasks. A hub with neither a web page nor notifications needs none.
-pub fn spawn_background_tasks(hub: &HubSettings, store: &SlotStore) {
+pub fn spawn_background_tasks(hub: &HubSettings, store: &LockStore) {
     if hub.notification_outbox_path().is_none() && hub.view.is_none() {
         return;
     }
@@ -97,7 +97,7 @@ impl OverdueWatch {
 
     async fn mark_overdue_holders(
         &mut self,
-        store: &SlotStore,
+        store: &LockStore,
         expected: Duration,
     ) -> Result<(), LockStoreError> {
         let mut views = store.view_all_groups().await?;

@@ -18,7 +18,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::{availability::Member, shared_settings::SharedSettings};
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     fleetlock::{
         reminder::ClientIdentity,
         wire::{
@@ -66,7 +66,7 @@ pub(super) struct FleetLockClientIdentity {
 /// Executes FleetLock requests against the lock store.
 #[derive(Debug)]
 pub struct FleetLockRequestHandler {
-    pub(super) store: SlotStore,
+    pub(super) store: LockStore,
     pub(super) policy: QueueTimingPolicy,
     /// Path of the hub's outbox file, if the hub sends notifications.
     pub(super) outbox: Option<PathBuf>,
@@ -90,7 +90,7 @@ pub struct FleetLockRequestHandler {
 
 impl FleetLockRequestHandler {
     #[must_use]
-    pub fn new(store: SlotStore, policy: QueueTimingPolicy) -> Self {
+    pub fn new(store: LockStore, policy: QueueTimingPolicy) -> Self {
         Self {
             losses: LossDetector::new(store.clone()),
             store,
@@ -131,7 +131,7 @@ impl FleetLockRequestHandler {
                 let _ = self.losses.end_recovery_if_complete().await;
             }
         };
-        let SlotStore::Etcd(etcd) = &self.store else { return recovery.await };
+        let LockStore::Etcd(etcd) = &self.store else { return recovery.await };
         tokio::select! {
             never = recovery => never,
             never = etcd.follow_group_changes(|group| self.room.note_change(group)) => never,
@@ -329,7 +329,7 @@ impl FleetLockRequestHandler {
     /// is writable.
     pub(super) async fn handle_healthz(&self) -> HubResponse {
         let result = match &self.store {
-            SlotStore::Local(store) => store.check_writable(),
+            LockStore::Local(store) => store.check_writable(),
             store => {
                 store.held_token(&["default".to_owned()], "", FLEET_LOCK_NONCE).await.map(drop)
             }

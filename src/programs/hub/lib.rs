@@ -58,16 +58,16 @@ pub use self::{
 
 use lockkeeper_config::hub::{HubLockStoreKind, HubSettings};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use tracing::info;
 
 /// Opens the lock store that the configuration names. For the embedded store, this also applies the
 /// configured number of slots per group, and fails if the database cannot be opened or written.
-pub fn open_configured_lock_store(hub: &HubSettings) -> Result<SlotStore, LockStoreError> {
+pub fn open_configured_lock_store(hub: &HubSettings) -> Result<LockStore, LockStoreError> {
     Ok(match hub.store {
-        HubLockStoreKind::Etcd => SlotStore::Etcd(
+        HubLockStoreKind::Etcd => LockStore::Etcd(
             EtcdStore::new(&EtcdConnectionSettings::from(&hub.etcd), &hub.etcd.prefix)
                 .with_record_cache(),
         ),
@@ -78,7 +78,7 @@ pub fn open_configured_lock_store(hub: &HubSettings) -> Result<SlotStore, LockSt
             for (group, slots) in &hub.groups {
                 info!(group, slots, "set the group's number of slots");
             }
-            SlotStore::Local(store)
+            LockStore::Local(store)
         }
     })
 }

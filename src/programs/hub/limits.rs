@@ -17,7 +17,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{overview::Fleet, record::NodeRecord};
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     fleetlock::wire::{ERROR_KIND_BEYOND_LIMIT, MAX_HUB_RESPONSE_BYTES},
 };
 use tokio::{
@@ -82,7 +82,7 @@ impl Limits {
     /// Refuses a new group if there are too many. An administrator may still create one.
     pub(super) async fn check_group(
         &self,
-        store: &SlotStore,
+        store: &LockStore,
         group: &str,
         role: &ClientRole,
     ) -> Result<(), HubResponse> {

@@ -20,7 +20,7 @@ use lockkeeper_core::lock::{
     semaphore::{GroupHalt, SEMAPHORE_SCHEMA},
 };
 use lockkeeper_host::{clock, node};
-use lockkeeper_lock::{LockStoreError, SharedValue, SlotStore, fleetlock::reminder::StoreStamp};
+use lockkeeper_lock::{LockStore, LockStoreError, SharedValue, fleetlock::reminder::StoreStamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -133,7 +133,7 @@ fn new_store_id() -> Result<String, LockStoreError> {
 }
 
 /// Makes a hub that starts with `store` wait for the machines.
-pub(super) async fn begin_recovery(store: &SlotStore) -> Result<(), LockStoreError> {
+pub(super) async fn begin_recovery(store: &LockStore) -> Result<(), LockStoreError> {
     let id = new_store_id()?;
     let begin = |state: &mut HubState| {
         state.begin_recovery(&id);
@@ -144,7 +144,7 @@ pub(super) async fn begin_recovery(store: &SlotStore) -> Result<(), LockStoreErr
 
 /// Returns until when a hub that has just started grants no slot, so that the first client to ask is
 /// not one that knows nothing of a loss.
-pub async fn end_of_caution(hub: &HubSettings, store: &SlotStore) -> Option<Instant> {
+pub async fn end_of_caution(hub: &HubSettings, store: &LockStore) -> Option<Instant> {
     let tokens = hub.join_token_file.as_ref().or(hub.token_file.as_ref());
     let written = tokens.and_then(|path| fs::metadata(path).ok()?.modified().ok());
     let mut alive = written.and_then(|at| Timestamp::try_from(at).ok());
@@ -158,7 +158,7 @@ pub async fn end_of_caution(hub: &HubSettings, store: &SlotStore) -> Option<Inst
 
 #[derive(Debug)]
 pub(super) struct LossDetector {
-    store: SlotStore,
+    store: LockStore,
     state: Recent<(HubState, i64)>,
     machines: Recent<usize>,
     /// The machine that has told of a loss without proof, and when.
@@ -166,7 +166,7 @@ pub(super) struct LossDetector {
 }
 
 impl LossDetector {
-    pub(super) fn new(store: SlotStore) -> Self {
+    pub(super) fn new(store: LockStore) -> Self {
         Self {
             store,
             state: Recent::default(),
@@ -244,7 +244,7 @@ impl LossDetector {
                 .id;
         }
         let max_age =
-            if matches!(self.store, SlotStore::Etcd(_)) { RECENT } else { Duration::ZERO };
+            if matches!(self.store, LockStore::Etcd(_)) { RECENT } else { Duration::ZERO };
         let machines = self.machines.get(max_age, self.store.count_client_records()).await?;
         Ok(StoreStamp { id, revision, machines })
     }

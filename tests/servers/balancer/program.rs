@@ -11,7 +11,7 @@ use std::{
 
 use lockkeeper_core::reason::Reason;
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{etcd::Cluster, wait::eventually};
@@ -76,7 +76,7 @@ impl Bench {
             timeout: Duration::from_secs(2),
             ..EtcdConnectionSettings::default()
         };
-        let store = SlotStore::Etcd(EtcdStore::new(&access, "/lockkeeper/v1"));
+        let store = LockStore::Etcd(EtcdStore::new(&access, "/lockkeeper/v1"));
         let record = NodeRecord {
             name: format!("name-of-{node}"),
             phase: "steady".into(),

@@ -14,7 +14,7 @@ use lockkeeper_core::{
     reason::Reason,
 };
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use serde_json::Value;
@@ -104,8 +104,8 @@ async fn wait_for_exact_findings(endpoints: &[String], codes: &[&str]) -> Doctor
     wait_for_report(endpoints, &format!("{codes:?} and no more"), |found| found == codes).await
 }
 
-fn store(cluster: &Cluster) -> SlotStore {
-    SlotStore::Etcd(EtcdStore::new(
+fn store(cluster: &Cluster) -> LockStore {
+    LockStore::Etcd(EtcdStore::new(
         &EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(5)),
         PREFIX,
     ))
@@ -129,7 +129,7 @@ fn record(name: &str, phase: &str) -> NodeRecord {
 
 /// Publishes a node's record and waits for its heartbeat. The heartbeat continues until the
 /// returned store is dropped.
-async fn publish_live_node(cluster: &Cluster, node: &str, record: &NodeRecord) -> SlotStore {
+async fn publish_live_node(cluster: &Cluster, node: &str, record: &NodeRecord) -> LockStore {
     let agent = store(cluster);
     agent.publish_node_record(node, record).await.unwrap();
     eventually(&format!("{node} has a heartbeat"), || async {

@@ -5,7 +5,7 @@ use std::{fs, sync::Arc};
 use jiff::Timestamp;
 use lockkeeper_fleet::record::RelayedRecord;
 use lockkeeper_hub::database::open_embedded_lock_store;
-use lockkeeper_lock::{NodeRecord, SlotStore};
+use lockkeeper_lock::{LockStore, NodeRecord};
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use support::{
     etcd::Cluster,
@@ -26,7 +26,7 @@ fn verified(name: &str, version: &str) -> CanaryVerifiedVersions {
 }
 
 /// Returns a client of a hub on `store`. Afterwards, only `b` has a record in the group `canary`.
-async fn publish_read_and_forget(store: &SlotStore) -> SlotStore {
+async fn publish_read_and_forget(store: &LockStore) -> LockStore {
     let agent = client(&serve(store.clone(), NO_DELAY_POLICY).await);
     assert_eq!(agent.canary_records("canary").await.unwrap(), []);
     for (group, node, version) in
@@ -59,7 +59,7 @@ async fn the_embedded_store_keeps_canary_records_across_a_restart() {
     let agent = publish_read_and_forget(&store).await;
     // The running hub keeps its database locked, so open the same records with another database.
     let again = open_embedded_lock_store(&dir.path().join("s.other"), NO_DELAY_POLICY.ticket_ttl);
-    let records = SlotStore::Local(again.unwrap()).canary_records("canary").await.unwrap();
+    let records = LockStore::Local(again.unwrap()).canary_records("canary").await.unwrap();
     assert!(records == [verified("b", "1")]);
 
     fs::write(dir.path().join("s.canaries/canary@b.json"), "{").unwrap();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use lockkeeper_core::lock::semaphore::{LockSlotHolder, SemaphoreRefusal};
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use support::{
     claims,
     etcd::Cluster,
@@ -32,19 +32,19 @@ fn claim(name: &str) -> LockSlotHolder {
     }
 }
 
-async fn acquire(agent: &SlotStore, name: &str) -> Result<i64, LockStoreError> {
+async fn acquire(agent: &LockStore, name: &str) -> Result<i64, LockStoreError> {
     let (groups, claim) = (groups(), claim(name));
     within("acquire returns", agent.acquire_slots(&groups, &claim, |_| ())).await
 }
 
-async fn release(agent: &SlotStore, name: &str) {
+async fn release(agent: &LockStore, name: &str) {
     let nonce = claim(name).nonce;
     agent.release_slots(&groups(), SHARED_ID, &nonce, Duration::ZERO).await.unwrap();
 }
 
 /// Asserts that the second clone gets the slot only after the first has released it, whatever
 /// requests the second sends meanwhile.
-async fn assert_clones_exclude_each_other(backend: SlotStore) {
+async fn assert_clones_exclude_each_other(backend: LockStore) {
     let url = serve(backend.clone(), NO_DELAY_POLICY).await;
     let (first, second) = (client(&url), client(&url));
     acquire(&first, "web-a").await.unwrap();
@@ -76,7 +76,7 @@ async fn clones_never_share_a_slot_on_the_embedded_store() {
         NO_DELAY_POLICY.ticket_ttl,
     )
     .unwrap();
-    assert_clones_exclude_each_other(SlotStore::Local(database)).await;
+    assert_clones_exclude_each_other(LockStore::Local(database)).await;
 }
 
 #[tokio::test]
@@ -93,7 +93,7 @@ async fn a_client_without_a_nonce_is_identified_by_its_id_alone() {
         NO_DELAY_POLICY.ticket_ttl,
     )
     .unwrap();
-    let url = serve(SlotStore::Local(database), NO_DELAY_POLICY).await;
+    let url = serve(LockStore::Local(database), NO_DELAY_POLICY).await;
     let agent = client(&url);
     // Simulate an agent that was upgraded while it held the slot.
     assert_eq!(lock(&url, SHARED_ID, "g").await.status, 200);

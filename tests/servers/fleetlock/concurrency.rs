@@ -13,7 +13,7 @@ use lockkeeper_core::{
     reason::Reason,
 };
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
@@ -29,8 +29,8 @@ use super::wire::{PROTOCOL_HEADER, body, connect, request, send_request};
 const CLIENTS: usize = 100;
 const MAX_HOLDERS: u32 = 3;
 
-pub fn etcd_store(endpoints: &[String]) -> SlotStore {
-    SlotStore::Etcd(EtcdStore::new(
+pub fn etcd_store(endpoints: &[String]) -> LockStore {
+    LockStore::Etcd(EtcdStore::new(
         &EtcdConnectionSettings::insecure(endpoints, Duration::from_secs(5)),
         "/lockkeeper/v1",
     ))
@@ -38,7 +38,7 @@ pub fn etcd_store(endpoints: &[String]) -> SlotStore {
 
 /// Runs `CLIENTS` concurrent clients, spread over `urls`. Each polls until it gets a slot, and then
 /// releases it.
-async fn run_concurrent_clients(store: &SlotStore, urls: &[String]) {
+async fn run_concurrent_clients(store: &LockStore, urls: &[String]) {
     let op = SemaphoreAdminOp::SetMax(MAX_HOLDERS);
     let change = SemaphoreChange { op, by: "an admin".into(), reason: Reason::default() };
     store.apply_semaphore_change("g", &change).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_hundred_clients_of_a_hub_on_the_embedded_store_never_exceed_max() {
         NO_DELAY_POLICY.ticket_ttl,
     )
     .unwrap();
-    let store = SlotStore::Local(database);
+    let store = LockStore::Local(database);
     let url = serve(store.clone(), NO_DELAY_POLICY).await;
     run_concurrent_clients(&store, &[url]).await;
 }
@@ -155,7 +155,7 @@ async fn a_hundred_concurrent_no_op_unlocks_succeed_and_write_nothing() {
 async fn slots_and_queue_survive_a_hub_restart() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.redb");
-    let store = SlotStore::Local(
+    let store = LockStore::Local(
         lockkeeper_hub::database::open_embedded_lock_store(&path, NO_DELAY_POLICY.ticket_ttl)
             .unwrap(),
     );
@@ -163,7 +163,7 @@ async fn slots_and_queue_survive_a_hub_restart() {
         assert_eq!(poll(&store, id).await, status);
     }
     drop(store);
-    let store = SlotStore::Local(
+    let store = LockStore::Local(
         lockkeeper_hub::database::open_embedded_lock_store(&path, NO_DELAY_POLICY.ticket_ttl)
             .unwrap(),
     );
@@ -178,7 +178,7 @@ async fn slots_and_queue_survive_a_hub_restart() {
 
 /// Polls the store directly, and returns the equivalent HTTP status. A server's connections would
 /// keep the database open.
-async fn poll(store: &SlotStore, id: &str) -> u16 {
+async fn poll(store: &LockStore, id: &str) -> u16 {
     use lockkeeper_core::lock::semaphore::LockSlotHolder;
     use lockkeeper_lock::poll::PollOutcome;
     let claim = LockSlotHolder {

@@ -9,7 +9,7 @@ use lockkeeper_fleet::{
     record::NodeUpdateStatus,
 };
 use lockkeeper_lock::{
-    DocumentDir, NodeRecord, SlotStore,
+    DocumentDir, LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use super::{
 };
 
 /// Publishes the record and the inventory of a machine that has `sudo` in this version.
-async fn publish(store: &SlotStore, node: &str, sudo: &str) -> Vec<DocumentId> {
+async fn publish(store: &LockStore, node: &str, sudo: &str) -> Vec<DocumentId> {
     let dir = tempfile::tempdir().unwrap();
     let own = DocumentDir::new(dir.path().into());
     let others = (0..700).map(|number| (format!("lib{number}:amd64"), "1.0-1".to_owned()));
@@ -40,7 +40,7 @@ async fn publish(store: &SlotStore, node: &str, sudo: &str) -> Vec<DocumentId> {
 async fn etcd_stores_equal_documents_once_and_loses_unused_ones() {
     let cluster = Cluster::start(1).await;
     let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(20));
-    let store = SlotStore::Etcd(EtcdStore::new(&access, "/p"));
+    let store = LockStore::Etcd(EtcdStore::new(&access, "/p"));
     let keys = async |prefix: &str| {
         let found = cluster.client().await.get(prefix, Some(GetOptions::new().with_prefix())).await;
         found.unwrap().kvs().to_vec()

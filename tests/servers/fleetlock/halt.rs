@@ -8,7 +8,7 @@ use lockkeeper_core::lock::{
     change::{SemaphoreAdminOp, SemaphoreChange},
     semaphore::{GroupHalt, LockGroupView},
 };
-use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::FleetLockStore};
+use lockkeeper_lock::{LockStore, LockStoreError, fleetlock::FleetLockStore};
 use support::{
     etcd::Cluster,
     hub::{NO_DELAY_POLICY, client, client_settings, serve},
@@ -47,18 +47,18 @@ pub(super) fn change(op: SemaphoreAdminOp) -> SemaphoreChange {
     SemaphoreChange { op, by: "an admin on web-b".into(), reason: "fixed".into() }
 }
 
-async fn view_group(agent: &SlotStore) -> LockGroupView {
+async fn view_group(agent: &LockStore) -> LockGroupView {
     agent.view_groups(&groups()).await.unwrap().remove("g").unwrap()
 }
 
-pub(super) fn database() -> (TempDir, SlotStore) {
+pub(super) fn database() -> (TempDir, LockStore) {
     let dir = tempfile::tempdir().unwrap();
     let database = lockkeeper_hub::database::open_embedded_lock_store(
         &dir.path().join("s.redb"),
         NO_DELAY_POLICY.ticket_ttl,
     )
     .unwrap();
-    (dir, SlotStore::Local(database))
+    (dir, LockStore::Local(database))
 }
 
 #[tokio::test]
@@ -167,7 +167,7 @@ async fn without_halt_support_a_failed_machine_keeps_its_slot_until_resumed() {
     .await;
     let dir = tempfile::tempdir().unwrap();
     let agent = || {
-        SlotStore::FleetLock(
+        LockStore::FleetLock(
             FleetLockStore::new(&client_settings(&server.url)).with_state_dir(dir.path()),
         )
     };
@@ -199,7 +199,7 @@ async fn a_retained_slot_becomes_a_halt_once_the_server_supports_halts() {
     let old = ReplayServer::start([NOT_FOUND_RESPONSE.to_owned()]).await;
     let dir = tempfile::tempdir().unwrap();
     let agent = |url: &str| {
-        SlotStore::FleetLock(FleetLockStore::new(&client_settings(url)).with_state_dir(dir.path()))
+        LockStore::FleetLock(FleetLockStore::new(&client_settings(url)).with_state_dir(dir.path()))
     };
     agent(&old.url).halt_after_failure("g", &halt("web-a", None)).await.unwrap();
     let (_dir, store) = database();
@@ -218,7 +218,7 @@ async fn a_manual_halt_on_a_third_party_server_fails_with_a_workaround() {
         let server = ReplayServer::start([response.clone(), response]).await;
         let dir = tempfile::tempdir().unwrap();
         let agent = FleetLockStore::new(&client_settings(&server.url)).with_state_dir(dir.path());
-        let agent = SlotStore::FleetLock(agent);
+        let agent = LockStore::FleetLock(agent);
         let error = agent.apply_semaphore_change("g", &halt("an admin", None)).await.unwrap_err();
         assert!(matches!(error, LockStoreError::Unusable { .. }), "{error}");
         let workaround = format!(

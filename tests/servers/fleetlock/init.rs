@@ -17,7 +17,7 @@ use lockkeeper_hub::{
     },
 };
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     fleetlock::{
         FleetLockServer, FleetLockStore,
         join::{JoinString, machine_token},
@@ -264,7 +264,7 @@ async fn a_joined_machine_reaches_the_hub_and_the_probe_notices_a_rotation() {
         ca_file: Some(dir.path().join("tls.crt")),
         ..client_settings(&url)
     };
-    SlotStore::FleetLock(FleetLockStore::new(&server)).read_fleet().await.unwrap();
+    LockStore::FleetLock(FleetLockStore::new(&server)).read_fleet().await.unwrap();
 
     let probe = async || {
         let mut hub = init(dir.path(), None).unwrap();

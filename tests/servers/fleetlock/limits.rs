@@ -8,7 +8,7 @@ use lockkeeper_core::lock::{
 };
 use lockkeeper_fleet::shared_settings::SharedSetting;
 use lockkeeper_hub::ServerLimits;
-use lockkeeper_lock::{SlotStore, fleetlock::join::machine_token};
+use lockkeeper_lock::{LockStore, fleetlock::join::machine_token};
 use serde_json::json;
 use support::{
     etcd::Cluster,
@@ -36,8 +36,8 @@ async fn halts_reasons_orders_and_groups_have_limits() {
     let url = serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
     let token = machine_token(JOIN, "own");
     let [machine, admin] = [&token, ADMIN]
-        .map(|token| SlotStore::FleetLock(client_with_token(&url, dir.path(), token)));
-    let refusal = async |store: &SlotStore, change: SemaphoreChange| {
+        .map(|token| LockStore::FleetLock(client_with_token(&url, dir.path(), token)));
+    let refusal = async |store: &LockStore, change: SemaphoreChange| {
         store.apply_semaphore_change("g", &change).await.unwrap_err().to_string()
     };
 
@@ -99,7 +99,7 @@ async fn settings_are_checked_and_reach_their_groups_with_both_stores() {
         let hub = settings(dir.path(), [None, Some(&format!("{ADMIN} alice")), None]);
         let url =
             serve_with_config(store.clone(), NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
-        let admin = SlotStore::FleetLock(client_with_token(&url, dir.path(), ADMIN));
+        let admin = LockStore::FleetLock(client_with_token(&url, dir.path(), ADMIN));
         let set = async |group: Option<&str>, key: &str, toml: &str| {
             let (group, key, toml) =
                 (group.map(str::to_owned), key.to_owned(), Some(toml.to_owned()));

@@ -10,7 +10,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_hub::{database::open_embedded_lock_store, end_of_caution};
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     fleetlock::{FleetLockServer, FleetLockStore, reminder::StoreStamp},
 };
 use support::{
@@ -31,14 +31,14 @@ use super::{
 /// An agent in group `g` that has just started, with its state in `dir`.
 pub(super) struct Agent {
     pub id: &'static str,
-    pub store: SlotStore,
+    pub store: LockStore,
 }
 
 impl Agent {
     pub(super) fn new(id: &'static str, server: &FleetLockServer, dir: &Path) -> Self {
         let dir = dir.join(id);
         fs::create_dir_all(&dir).unwrap();
-        Self { id, store: SlotStore::FleetLock(FleetLockStore::new(server).for_agent(&dir, "g")) }
+        Self { id, store: LockStore::FleetLock(FleetLockStore::new(server).for_agent(&dir, "g")) }
     }
 
     /// Its token is the same at every hub, as after a restore.
@@ -73,7 +73,7 @@ impl Agent {
 
 /// After `first` has served three agents, each of them meets `second`, which has none of what happened
 /// since the call of `back_up`.
-async fn loses_nothing(first: SlotStore, back_up: impl FnOnce() -> SlotStore) {
+async fn loses_nothing(first: LockStore, back_up: impl FnOnce() -> LockStore) {
     let (dir, url) = (tempfile::tempdir().unwrap(), serve(first.clone(), NO_DELAY_POLICY).await);
     let agents = |url: &str| ["a", "b", "c"].map(|id| Agent::at(id, url, dir.path()));
     let [a, b, c] = agents(&url);
@@ -134,7 +134,7 @@ async fn an_old_copy_of_the_embedded_store_is_noticed_and_refilled() {
     let (dir, store) = database();
     loses_nothing(store, || {
         fs::copy(dir.path().join("s.redb"), dir.path().join("copy.redb")).unwrap();
-        SlotStore::Local(
+        LockStore::Local(
             open_embedded_lock_store(&dir.path().join("copy.redb"), Duration::ZERO).unwrap(),
         )
     })

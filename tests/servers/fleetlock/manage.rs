@@ -14,7 +14,7 @@ use lockkeeper_hub::{
     },
 };
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     fleetlock::{
         AddressReader, FleetLockServer, FleetLockStore, HUB_ADDRESSES_FILE, join::machine_token,
     },
@@ -91,9 +91,9 @@ impl TestHub {
     }
 
     /// Returns root's client on the machine `id`.
-    fn administrator(&self, id: &str, secret: &str) -> SlotStore {
+    fn administrator(&self, id: &str, secret: &str) -> LockStore {
         let store = FleetLockStore::new(&self.server(id, secret));
-        SlotStore::FleetLock(
+        LockStore::FleetLock(
             store.following_moves(&self.dir.path().join(id), AddressReader::Administrator),
         )
     }
@@ -253,7 +253,7 @@ async fn one_person_or_machine_is_revoked_alone_and_a_rotation_shows_who_is_behi
     revoke(&hub.config, hub.host.gid, "alice").await.unwrap();
     assert!(admins[0].read_fleet().await.is_err() && admins[1].read_fleet().await.is_ok());
     for (admin, is_revoked) in admins.iter().zip([true, false]) {
-        let SlotStore::FleetLock(admin) = admin else { unreachable!() };
+        let LockStore::FleetLock(admin) = admin else { unreachable!() };
         assert_eq!(admin.is_token_refused().await.unwrap(), is_revoked);
     }
     assert!(

@@ -9,7 +9,7 @@ use std::{
 
 use lockkeeper_core::lock::semaphore::{LockGroupView, LockSlotHolder};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     fleetlock::{FleetLockServer, FleetLockStore},
     local::LocalStore,
 };
@@ -108,7 +108,7 @@ fn claim() -> LockSlotHolder {
 
 /// Acquires a slot. Returns the result and the updates reported while waiting, each a holder's name
 /// or an error message.
-async fn acquire(store: &SlotStore) -> (Result<i64, LockStoreError>, Vec<String>) {
+async fn acquire(store: &LockStore) -> (Result<i64, LockStoreError>, Vec<String>) {
     let updates = Mutex::new(Vec::new());
     let on_update =
         |update: Result<lockkeeper_core::lock::semaphore::GroupViews, LockStoreError>| {
@@ -124,7 +124,7 @@ async fn acquire(store: &SlotStore) -> (Result<i64, LockStoreError>, Vec<String>
     (token, updates.into_inner().unwrap())
 }
 
-async fn release(store: &SlotStore) -> Result<(), LockStoreError> {
+async fn release(store: &LockStore) -> Result<(), LockStoreError> {
     store.release_slots(&groups(), &claim().node, "n", Duration::ZERO).await
 }
 
@@ -203,7 +203,7 @@ async fn third_party_servers_are_sent_the_zincati_id() {
     let server = ReplayServer::start([none(), ok_response(""), ok_response(""), another()]).await;
     let store = FleetLockStore::new(&client_settings(&server.url))
         .with_third_party_id("zincatis".to_owned());
-    let store = SlotStore::FleetLock(store);
+    let store = LockStore::FleetLock(store);
     acquire(&store).await.0.unwrap();
     release(&store).await.unwrap();
     let requests = server.requests();
@@ -233,10 +233,10 @@ async fn the_hub_is_sent_the_agents_id_and_release_frees_both_ids() {
         NO_DELAY_POLICY.ticket_ttl,
     )
     .unwrap();
-    let url = serve(SlotStore::Local(database), NO_DELAY_POLICY).await;
+    let url = serve(LockStore::Local(database), NO_DELAY_POLICY).await;
     let store =
         FleetLockStore::new(&client_settings(&url)).with_third_party_id("zincatis".to_owned());
-    let store = SlotStore::FleetLock(store);
+    let store = LockStore::FleetLock(store);
     acquire(&store).await.0.unwrap();
     let holders = async || {
         let view = store.view_groups(&groups()).await.unwrap().remove("web").unwrap();
@@ -290,7 +290,7 @@ async fn an_unresponsive_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let server = FleetLockServer { timeout: Duration::from_millis(200), ..client_settings(&url) };
-    let error = release(&SlotStore::FleetLock(FleetLockStore::new(&server))).await.unwrap_err();
+    let error = release(&LockStore::FleetLock(FleetLockStore::new(&server))).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{url}: the request timed out"));
 }
 
@@ -318,7 +318,7 @@ async fn a_web_page_grants_no_slot() {
 async fn a_wrong_url_scheme_is_reported_with_a_hint() {
     let dir = tempfile::tempdir().unwrap();
     let plain =
-        serve(SlotStore::Local(LocalStore::new(dir.path().join("slots.json"))), NO_DELAY_POLICY)
+        serve(LockStore::Local(LocalStore::new(dir.path().join("slots.json"))), NO_DELAY_POLICY)
             .await;
     let tls_alert = ReplayServer::start(["\x15\x03\x03\x00\x02\x02\x32".to_owned()]).await;
     for (url, advice) in

@@ -11,7 +11,7 @@ use lockkeeper_core::{
     reason::Reason,
 };
 use lockkeeper_hub::{QueueTimingPolicy, ServerLimits};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::LockStore;
 use support::{
     claims,
     hub::{NO_DELAY_POLICY, serve, serve_with_config},
@@ -27,24 +27,24 @@ use super::wire::{
 
 /// Starts a hub on an embedded database. Returns the database's directory, the store and the hub's
 /// URL.
-async fn start_hub() -> (TempDir, SlotStore, String) {
+async fn start_hub() -> (TempDir, LockStore, String) {
     let dir = tempfile::tempdir().unwrap();
     let database = lockkeeper_hub::database::open_embedded_lock_store(
         &dir.path().join("s.redb"),
         NO_DELAY_POLICY.ticket_ttl,
     )
     .unwrap();
-    let store = SlotStore::Local(database);
+    let store = LockStore::Local(database);
     let url = serve(store.clone(), NO_DELAY_POLICY).await;
     (dir, store, url)
 }
 
-async fn apply_admin_op(store: &SlotStore, op: SemaphoreAdminOp) {
+async fn apply_admin_op(store: &LockStore, op: SemaphoreAdminOp) {
     let change = SemaphoreChange { op, by: "an admin".into(), reason: Reason::default() };
     store.apply_semaphore_change("g", &change).await.unwrap();
 }
 
-async fn holders(store: &SlotStore) -> Vec<String> {
+async fn holders(store: &LockStore) -> Vec<String> {
     let view = store.view_groups(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     view.slots.holders.into_iter().map(|holder| holder.node).collect()
 }
@@ -131,7 +131,7 @@ async fn a_client_that_polls_once_a_day_does_not_block_a_free_slot() {
         rules.ticket_ttl,
     )
     .unwrap();
-    let url = serve(SlotStore::Local(database), rules).await;
+    let url = serve(LockStore::Local(database), rules).await;
     assert_eq!(lock(&url, "m0", "g").await.status, 200);
     for nightly in ["m1", "m2"] {
         assert_eq!(lock(&url, nightly, "g").await.status, 423);

@@ -7,7 +7,7 @@ use etcd_client::Client;
 use jiff::Timestamp;
 use lockkeeper_fleet::record::{NodeTimings, NodeUpdateStatus, RelayedRecord};
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
@@ -37,7 +37,7 @@ async fn a_reading_is_of_one_moment_and_shared_and_the_next_parses_only_what_has
     let cluster = Cluster::start(1).await;
     let endpoints = cluster.endpoints();
     let access = EtcdConnectionSettings::insecure(&endpoints, Duration::from_secs(20));
-    let store = SlotStore::Etcd(EtcdStore::new(&access, "/p").with_record_cache());
+    let store = LockStore::Etcd(EtcdStore::new(&access, "/p").with_record_cache());
     put(&endpoints, 0..MACHINES, "old").await;
     let change_the_last = || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();

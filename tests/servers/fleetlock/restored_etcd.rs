@@ -6,7 +6,7 @@ use lockkeeper_core::{
     packages::version::NamedVersion,
     quarantine::{QuarantineChange, QuarantineEntry},
 };
-use lockkeeper_lock::{NodeRecord, SlotStore, etcd::recovery::EtcdMemory};
+use lockkeeper_lock::{LockStore, NodeRecord, etcd::recovery::EtcdMemory};
 use support::{claims, etcd::Cluster, wait::within};
 
 use super::{concurrency::etcd_store, halt::halt};
@@ -16,8 +16,8 @@ async fn all_groups_are_halted_until_each_agent_has_given_back_what_it_knows() {
     let (first, second) = tokio::join!(Cluster::start(1), Cluster::start(1));
     let (first, second) = (etcd_store(&first.endpoints()), etcd_store(&second.endpoints()));
     let (dir, groups) = (tempfile::tempdir().unwrap(), vec!["g".to_owned()]);
-    let poll = async |store: &SlotStore, node: &str| -> GroupSemaphore {
-        let SlotStore::Etcd(etcd) = store else { unreachable!() };
+    let poll = async |store: &LockStore, node: &str| -> GroupSemaphore {
+        let LockStore::Etcd(etcd) = store else { unreachable!() };
         store.publish_node_record(node, &NodeRecord::default()).await.unwrap();
         let (file, node) = (dir.path().join(node), node.to_owned());
         let memory = EtcdMemory {

@@ -17,7 +17,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::{documents::DocumentId, record::NodeUpdateStatus};
 use lockkeeper_hub::{ListenerSecrets, ServerLimits, client_paths};
 use lockkeeper_lock::{
-    LockStoreError, NodeRecord, SlotStore,
+    LockStore, LockStoreError, NodeRecord,
     fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
 };
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
@@ -220,7 +220,7 @@ async fn each_role_has_exactly_its_rights_and_a_refusal_changes_nothing() {
 }
 
 /// Sets up what [`operations`] expects, and an order and a quarantined version of `peer`.
-async fn prepare_group(store: &SlotStore, url: &str, group: &str) {
+async fn prepare_group(store: &LockStore, url: &str, group: &str) {
     for op in [SemaphoreAdminOp::SetMax(9), manual("by-hand"), order()] {
         store.apply_semaphore_change(group, &change(op)).await.unwrap();
     }
@@ -244,7 +244,7 @@ async fn a_strict_hub_decides_who_has_done_something() {
         HubSettings { strict: true, ..settings(dir.path(), [Some(JOIN), Some(&admins), None]) };
     let url =
         serve_with_config(store.clone(), NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
-    let client = |token: &str| SlotStore::FleetLock(client_with_token(&url, dir.path(), token));
+    let client = |token: &str| LockStore::FleetLock(client_with_token(&url, dir.path(), token));
     let (own, other, alice) =
         (client(&machine_token(JOIN, "own")), client(&machine_token(JOIN, "other")), client(alice));
     let mut record = NodeRecord { name: "web-1".to_owned(), ..NodeRecord::default() };
@@ -296,7 +296,7 @@ async fn a_refused_lift_names_the_command_after_which_it_succeeds() {
     let (dir, store) = database();
     let hub = HubSettings { strict: true, ..settings(dir.path(), [Some(JOIN), Some(ADMIN), None]) };
     let url = serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
-    let client = |token: &str| SlotStore::FleetLock(client_with_token(&url, dir.path(), token));
+    let client = |token: &str| LockStore::FleetLock(client_with_token(&url, dir.path(), token));
     let (own, admin) = (client(&machine_token(JOIN, "own")), client(ADMIN));
     // The client cuts long messages, and a name must not push the advice out.
     let name = "linux-modules-nvidia-550-server-open-6.8.0-100-generic";
@@ -318,8 +318,8 @@ async fn a_joined_agent_uses_the_lock_and_refusals_say_what_to_do() {
     let hub = settings(dir.path(), [Some(JOIN), Some(ADMIN), None]);
     let url = serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
     let agent = client_with_token(&url, dir.path(), &machine_token(JOIN, "own"));
-    let agent = SlotStore::FleetLock(agent.with_third_party_id("zincati-id".to_owned()));
-    let admin = SlotStore::FleetLock(client_with_token(&url, dir.path(), ADMIN));
+    let agent = LockStore::FleetLock(agent.with_third_party_id("zincati-id".to_owned()));
+    let admin = LockStore::FleetLock(client_with_token(&url, dir.path(), ADMIN));
     let groups = ["g".to_owned()];
     let acquire = async |node: &str| {
         within("a slot", agent.acquire_slots(&groups, &claims::holder(node), |_| {})).await
@@ -376,7 +376,7 @@ async fn set_max_survives_a_restart_unless_the_configuration_lists_or_drops_the_
     let auth = write_setting_file(dir.path(), "auth.admin_token_file", ADMIN);
     let start = |groups: &str| {
         let hub = start_hub(&write_config(dir.path(), &format!("{auth}[groups]\n{groups}")));
-        (SlotStore::FleetLock(client_with_token(&hub.1, dir.path(), ADMIN)), hub)
+        (LockStore::FleetLock(client_with_token(&hub.1, dir.path(), ADMIN)), hub)
     };
     let (admin, hub) = start("listed = 2\ndropped = 2");
     for group in ["unlisted", "listed", "dropped"] {

@@ -8,7 +8,7 @@ use std::{
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
 use lockkeeper_hub::{ListenerSecrets, ServerLimits};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     fleetlock::{FleetLockServer, FleetLockStore},
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -59,7 +59,7 @@ impl SecretsDir {
 
     async fn start_hub(&self, hub: HubSettings) -> String {
         let path = self.0.path().join("s.redb");
-        let store = SlotStore::Local(
+        let store = LockStore::Local(
             lockkeeper_hub::database::open_embedded_lock_store(&path, NO_DELAY_POLICY.ticket_ttl)
                 .unwrap(),
         );
@@ -81,7 +81,7 @@ impl CertificateAuthority {
 }
 
 async fn release(server: &FleetLockServer) -> Result<(), LockStoreError> {
-    let store = SlotStore::FleetLock(FleetLockStore::new(server));
+    let store = LockStore::FleetLock(FleetLockStore::new(server));
     store.release_slots(&["g".to_owned()], "a", "n", Duration::ZERO).await
 }
 
@@ -189,7 +189,7 @@ async fn removing_a_client_ca_closes_its_open_connections() {
         identity: Some(authority.client.clone()),
         ..client_settings(&hub.1.replace("http", "https"))
     };
-    let connected = SlotStore::FleetLock(FleetLockStore::new(&client_of(&ours)));
+    let connected = LockStore::FleetLock(FleetLockStore::new(&client_of(&ours)));
     let groups = ["g".to_owned()];
     connected.view_groups(&groups).await.unwrap();
     std::fs::copy(&other.ca_file, &clients).unwrap();
@@ -207,7 +207,7 @@ async fn the_client_rereads_renewed_files_after_a_failure() {
         .await;
     let ca_file = secrets.write("ca", &std::fs::read_to_string(&other.ca_file).unwrap());
     let server = FleetLockServer { ca_file: Some(ca_file.clone()), ..client_settings(&url) };
-    let store = SlotStore::FleetLock(FleetLockStore::new(&server));
+    let store = LockStore::FleetLock(FleetLockStore::new(&server));
     let release = async || store.release_slots(&["g".to_owned()], "a", "n", Duration::ZERO).await;
     release().await.unwrap_err();
     std::fs::copy(&ours.ca_file, &ca_file).unwrap();

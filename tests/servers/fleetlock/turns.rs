@@ -9,7 +9,7 @@ use lockkeeper_fleet::{
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     application::{Application, Objection},
     turn::GROUP_POLL_INTERVAL,
 };
@@ -27,7 +27,7 @@ use super::{
 };
 
 async fn report(
-    store: &SlotStore,
+    store: &LockStore,
     (node, group): (&str, &str),
     has_failed: bool,
     answered: BTreeSet<String>,
@@ -51,7 +51,7 @@ async fn report(
 }
 
 /// Takes a slot, and returns the application for `package`.
-async fn take_slot(store: &SlotStore, (node, group): (&str, &str), package: &str) -> Application {
+async fn take_slot(store: &LockStore, (node, group): (&str, &str), package: &str) -> Application {
     let groups = vec![group.to_owned()];
     within("a slot", store.acquire_slots(&groups, &claims::holder(node), |_| {})).await.unwrap();
     Application {
@@ -64,11 +64,11 @@ async fn take_slot(store: &SlotStore, (node, group): (&str, &str), package: &str
     }
 }
 
-async fn ask(store: &SlotStore, application: &Application) -> Option<Objection> {
+async fn ask(store: &LockStore, application: &Application) -> Option<Objection> {
     store.apply_for_turn(application).await.unwrap()
 }
 
-async fn a_pair_keeps_one_machine(store: &SlotStore) {
+async fn a_pair_keeps_one_machine(store: &LockStore) {
     report(store, ("b", "pair"), false, BTreeSet::new()).await;
     let a = take_slot(store, ("a", "pair"), "nginx").await;
     assert!(ask(store, &a).await.unwrap().wait.is_brief, "an old report is not enough");
@@ -90,7 +90,7 @@ async fn a_pair_keeps_one_machine(store: &SlotStore) {
 }
 
 /// The refusal calls the versions `tried`.
-async fn a_version_has_one_first_trial(store: &SlotStore, tried: &str) {
+async fn a_version_has_one_first_trial(store: &LockStore, tried: &str) {
     let first = take_slot(store, ("first", "g1"), "redis").await;
     let second = take_slot(store, ("second", "g2"), "redis").await;
     let third = take_slot(store, ("third", "g3"), "redis").await;

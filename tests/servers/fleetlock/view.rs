@@ -10,7 +10,7 @@ use std::{
 
 use lockkeeper_fleet::{metrics, record::NodeUpdateStatus};
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     fleetlock::{FleetLockServer, FleetLockStore},
 };
 use serde_json::Value;
@@ -78,7 +78,7 @@ async fn a_viewer_token_is_read_only() {
         + &write_setting_file(dir.path(), "view.token_file", "token-of-a-viewer");
     let config = write_config(dir.path(), &(tokens + VIEW_CONFIG));
     let hub = start_hub(&config);
-    let agent = SlotStore::FleetLock(FleetLockStore::new(&FleetLockServer {
+    let agent = LockStore::FleetLock(FleetLockStore::new(&FleetLockServer {
         token_file: Some(dir.path().join("auth.token_file")),
         ..client_settings(&hub.1)
     }));

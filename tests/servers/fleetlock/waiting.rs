@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use lockkeeper_hub::{QueueTimingPolicy, ServerLimits};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::LockStore;
 use serde_json::json;
 use support::{
     claims,
@@ -75,7 +75,7 @@ async fn only_the_front_of_a_long_line_is_in_the_store_and_all_keep_their_order(
     assert!(last.problem().1.ends_with("249 machines are before you"), "{last:?}");
     assert_eq!((last.header("retry-after"), last.header("fleet-lock-wait")), (Some("240"), None));
     let stored =
-        async |store: &SlotStore| store.read_fleet().await.unwrap().groups["g"].queue.len();
+        async |store: &LockStore| store.read_fleet().await.unwrap().groups["g"].queue.len();
     assert_eq!(stored(&store).await, 101);
     let fleet: serde_json::Value =
         serde_json::from_str(&post(&url, ADMIN, "/v1/fleet", &json!(null)).await.body).unwrap();

@@ -9,7 +9,7 @@ use lockkeeper_core::lock::{
     semaphore::{GroupHalt, GroupViews, LockGroupView, LockSlotHolder},
 };
 use lockkeeper_lock::{
-    FencingToken, LockStoreError, NodeRecord, SlotStore,
+    FencingToken, LockStore, LockStoreError, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire::FLEET_LOCK_NONCE,
     local::LocalStore,
@@ -54,16 +54,16 @@ pub enum Bench {
 /// A lock store together with the groups of the node that uses it.
 #[derive(Clone)]
 pub struct LockClient {
-    pub store: SlotStore,
+    pub store: LockStore,
     pub groups: Vec<String>,
     /// Direct access to the store behind the hub, for queries and admin operations that FleetLock
     /// does not support.
-    pub backend: Option<SlotStore>,
+    pub backend: Option<LockStore>,
 }
 
 impl LockClient {
     /// Creates a client for a node in the group `default`.
-    pub fn new(store: SlotStore) -> Self {
+    pub fn new(store: LockStore) -> Self {
         Self { store, groups: vec!["default".to_owned()], backend: None }
     }
 
@@ -100,7 +100,7 @@ impl LockClient {
             .await
     }
 
-    fn direct_store(&self) -> &SlotStore {
+    fn direct_store(&self) -> &LockStore {
         self.backend.as_ref().unwrap_or(&self.store)
     }
 
@@ -146,7 +146,7 @@ pub fn etcd_store(endpoints: &[String]) -> LockClient {
 /// Returns a lock client that connects to etcd with `access`.
 pub fn etcd_store_with(access: &EtcdConnectionSettings) -> LockClient {
     let store = EtcdStore::new(access, PREFIX);
-    LockClient::new(SlotStore::Etcd(store.with_ticket_ttl(TICKET_TTL)))
+    LockClient::new(LockStore::Etcd(store.with_ticket_ttl(TICKET_TTL)))
 }
 
 impl Bench {
@@ -192,7 +192,7 @@ impl Bench {
             Self::TlsEtcd(etcd) => etcd_store_with(&etcd.access()),
             Self::RestrictedEtcd(etcd) => etcd_store_with(&etcd.access()),
             Self::Local(_, store) | Self::Database(_, store) => {
-                LockClient::new(SlotStore::Local(store.clone()))
+                LockClient::new(LockStore::Local(store.clone()))
             }
             Self::Hub(backend, url) => LockClient {
                 backend: Some(backend.store().store),

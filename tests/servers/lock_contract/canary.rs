@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     etcd::{EtcdConnectionSettings, EtcdStore},
     local::LocalStore,
 };
@@ -17,9 +17,9 @@ fn verified(name: &str, version: &str) -> CanaryVerifiedVersions {
     CanaryVerifiedVersions { packages, ..CanaryVerifiedVersions::new(name) }
 }
 
-fn store(etcd: &Cluster) -> SlotStore {
+fn store(etcd: &Cluster) -> LockStore {
     let access = EtcdConnectionSettings::insecure(&etcd.endpoints(), Duration::from_secs(5));
-    SlotStore::Etcd(EtcdStore::new(&access, PREFIX))
+    LockStore::Etcd(EtcdStore::new(&access, PREFIX))
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn an_unreadable_canary_report_is_an_error() {
 #[tokio::test]
 async fn the_local_store_does_not_support_canaries() {
     let dir = tempfile::tempdir().unwrap();
-    let store = SlotStore::Local(LocalStore::new(dir.path().join("slots.json")));
+    let store = LockStore::Local(LocalStore::new(dir.path().join("slots.json")));
     let error = store.canary_records("canary").await.unwrap_err();
     assert!(error.to_string().contains("etcd-lock"), "{error}");
 }

@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use lockkeeper_core::{health::Evidence, lock::change::SemaphoreAdminOp};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore,
+    LockStore, LockStoreError,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{etcd::Cluster, wait::within};
@@ -138,7 +138,7 @@ async fn each_role_has_only_the_permissions_it_needs() {
     // No role grants access to keys that merely start with the same characters as the prefix.
     for name in ["agent", "admin", "viewer"] {
         let elsewhere =
-            LockClient::new(SlotStore::Etcd(EtcdStore::new(&user(name), "/lockkeeper/v10")));
+            LockClient::new(LockStore::Etcd(EtcdStore::new(&user(name), "/lockkeeper/v10")));
         let error = elsewhere.view().await.unwrap_err();
         assert!(error.to_string().contains("permission denied"), "{name}: {error}");
     }

@@ -18,7 +18,7 @@ use lockkeeper_core::{
     reason::Reason,
 };
 use lockkeeper_lock::{
-    LockStoreError, NodeRecord, SlotStore,
+    LockStore, LockStoreError, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
@@ -324,7 +324,7 @@ async fn a_ticket_delayed_until_after_its_waiter_was_served_has_no_effect() {
         PREFIX,
     );
     let long_ttl_store = long_ttl_store.with_ticket_ttl(Duration::from_secs(600));
-    spawn_acquire(LockClient::new(SlotStore::Etcd(long_ttl_store)), claim("a"))
+    spawn_acquire(LockClient::new(LockStore::Etcd(long_ttl_store)), claim("a"))
         .wait_for_token()
         .await;
     assert!(proxy.has_fault_fired(), "the proxy holds the first ticket");
@@ -454,7 +454,7 @@ async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
     let store = || {
         let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(5));
         let store = EtcdStore::new(&access, PREFIX);
-        LockClient::new(SlotStore::Etcd(store.with_ticket_ttl(Duration::from_secs(600))))
+        LockClient::new(LockStore::Etcd(store.with_ticket_ttl(Duration::from_secs(600))))
     };
     let first = store();
     first.acquire(&claim("x"), |_| {}).await.unwrap();
@@ -500,7 +500,7 @@ async fn a_node_notices_when_etcd_has_lost_its_record() {
     let cluster = Cluster::start(1).await;
     let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(2));
     let store = EtcdStore::new(&access, PREFIX).with_heartbeat_ttl(Duration::from_secs(2));
-    let store = SlotStore::Etcd(store);
+    let store = LockStore::Etcd(store);
     let record = NodeRecord {
         name: "host-a".to_owned(),
         phase: "steady".to_owned(),

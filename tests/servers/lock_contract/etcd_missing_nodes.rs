@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper_core::{lock::history::LockHistoryAction, reason::Reason};
 use lockkeeper_fleet::missing::MachineSilence;
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
@@ -23,7 +23,7 @@ const SHORT_TTL: Duration = Duration::from_secs(2);
 /// disappears.
 fn machine(cluster: &Cluster) -> LockClient {
     let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(5));
-    LockClient::new(SlotStore::Etcd(EtcdStore::new(&access, PREFIX).with_heartbeat_ttl(SHORT_TTL)))
+    LockClient::new(LockStore::Etcd(EtcdStore::new(&access, PREFIX).with_heartbeat_ttl(SHORT_TTL)))
 }
 
 async fn publish_record(store: &LockClient, node: &str) {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use lockkeeper_core::health::Evidence;
 use lockkeeper_fleet::quorum::{EtcdCluster as ClusterStatus, EtcdLeadershipHandover};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::LockStore;
 use support::{etcd::Cluster, wait::eventually};
 
 use super::bench::etcd_store;
@@ -14,15 +14,15 @@ fn non_member_addrs() -> [IpAddr; 1] {
     ["192.0.2.1".parse().unwrap()]
 }
 
-fn store(cluster: &Cluster) -> SlotStore {
+fn store(cluster: &Cluster) -> LockStore {
     etcd_store(&cluster.endpoints()).store
 }
 
-async fn cluster_status(store: &SlotStore, local_addrs: &[IpAddr]) -> ClusterStatus {
+async fn cluster_status(store: &LockStore, local_addrs: &[IpAddr]) -> ClusterStatus {
     store.etcd_cluster_status(local_addrs).await.unwrap().unwrap()
 }
 
-async fn risk_reasons(store: &SlotStore, local_addrs: &[IpAddr]) -> Vec<String> {
+async fn risk_reasons(store: &LockStore, local_addrs: &[IpAddr]) -> Vec<String> {
     match store.quorum_risk(local_addrs).await {
         Evidence::Yes { reasons } => reasons,
         other => panic!("expected a quorum risk, got {other:?}"),
@@ -30,7 +30,7 @@ async fn risk_reasons(store: &SlotStore, local_addrs: &[IpAddr]) -> Vec<String> 
 }
 
 /// Waits until all etcd members are healthy, as seen from the first member's machine.
-async fn wait_until_healthy(cluster: &Cluster, store: &SlotStore) {
+async fn wait_until_healthy(cluster: &Cluster, store: &LockStore) {
     eventually("all members are healthy", || async {
         store.check_voters_healthy(&[cluster.address(0)]).await.ok()
     })

@@ -3,23 +3,23 @@
 
 use lockkeeper_core::health::Evidence;
 use lockkeeper_fleet::quorum::{EtcdCluster, EtcdLeadershipHandover, RaftLeader};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::LockStore;
 use support::wait::eventually;
 
 use super::bench::etcd_store_with;
 use crate::restricted_etcd::{EtcdRelease, RestrictedEtcd};
 
-fn store(etcd: &RestrictedEtcd) -> SlotStore {
+fn store(etcd: &RestrictedEtcd) -> LockStore {
     etcd_store_with(&etcd.access()).store
 }
 
-async fn wait_until_healthy(etcd: &RestrictedEtcd, store: &SlotStore) {
+async fn wait_until_healthy(etcd: &RestrictedEtcd, store: &LockStore) {
     let local_addrs = [etcd.cluster.address(0)];
     let healthy = || async { store.check_voters_healthy(&local_addrs).await.ok() };
     eventually("all members are healthy", healthy).await;
 }
 
-async fn cluster_status(store: &SlotStore, etcd: &RestrictedEtcd) -> EtcdCluster {
+async fn cluster_status(store: &LockStore, etcd: &RestrictedEtcd) -> EtcdCluster {
     store.etcd_cluster_status(&[etcd.cluster.address(0)]).await.unwrap().unwrap()
 }
 

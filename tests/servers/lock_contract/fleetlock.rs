@@ -10,7 +10,7 @@ use lockkeeper_core::{
     },
     reason::Reason,
 };
-use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore, fleetlock::wire::FLEET_LOCK_NONCE};
+use lockkeeper_lock::{LockStore, LockStoreError, NodeRecord, fleetlock::wire::FLEET_LOCK_NONCE};
 use support::{
     hub::{self, NO_DELAY_POLICY},
     wait::within,
@@ -194,6 +194,6 @@ pub async fn operations_that_fleetlock_lacks_return_errors(bench: Bench) {
         address: None,
     };
     client.publish_node_record("a", &record).await.unwrap();
-    assert!(matches!(&client, SlotStore::FleetLock(_)));
+    assert!(matches!(&client, LockStore::FleetLock(_)));
     unusable(client.node_records().await.unwrap_err());
 }

@@ -18,7 +18,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire,
 };
@@ -89,10 +89,10 @@ impl Fleet {
         status.header().unwrap().revision()
     }
 
-    fn store(&self) -> SlotStore {
+    fn store(&self) -> LockStore {
         let access =
             EtcdConnectionSettings::insecure(&self.etcd.endpoints(), Duration::from_secs(5));
-        SlotStore::Etcd(EtcdStore::new(&access, PREFIX))
+        LockStore::Etcd(EtcdStore::new(&access, PREFIX))
     }
 
     async fn view(&self, group: &str) -> LockGroupView {

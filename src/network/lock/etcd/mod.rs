@@ -1,4 +1,4 @@
-//! The etcd v3 backend of [`crate::SlotStore`], which documents the methods that both types share.
+//! The etcd v3 backend of [`crate::LockStore`], which documents the methods that both types share.
 //!
 //! Each group's semaphore is one value without a lease, so that it survives the holder's reboot.
 //! Waiters queue with leased tickets. Every change is one transaction, guarded by the revisions

@@ -1,4 +1,4 @@
-//! The FleetLock backend of [`crate::SlotStore`]: a client for airlock, poseidon's fleetlock server
+//! The FleetLock backend of [`crate::LockStore`]: a client for airlock, poseidon's fleetlock server
 //! and lockkeeper-hub.
 //!
 //! The protocol has only lock and unlock requests, and cannot show who holds a slot. Waiting

@@ -1,4 +1,4 @@
-//! The local backend of [`crate::SlotStore`]. The semaphores are in a file (for strategy `reboot`)
+//! The local backend of [`crate::LockStore`]. The semaphores are in a file (for strategy `reboot`)
 //! or in an embedded database (for a hub), and the queue is in this process's memory.
 //!
 //! It follows the same contract as the etcd backend, so callers need not distinguish them. The file

@@ -17,7 +17,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::outage::Outage;
 use lockkeeper_host::node;
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use lockkeeper_systemd::Systemd;
 use tokio::sync::{Mutex, mpsc::UnboundedSender};
 use tracing::warn;
@@ -51,7 +51,7 @@ pub(super) struct EffectContext {
     pub(super) bus: zbus::Connection,
     pub(super) inputs: UnboundedSender<DriverInput>,
     pub(super) publisher: NodeRecordPublisher,
-    pub(super) store: Arc<SlotStore>,
+    pub(super) store: Arc<LockStore>,
     pub(super) node: String,
     pub(super) name: String,
     pub(super) nonce: String,
@@ -255,7 +255,7 @@ impl EffectContext {
 /// store passes the check, because a granted slot stays valid during an outage. So does FleetLock,
 /// which has no such query.
 pub(super) async fn ensure_lock_slot_held(context: &EffectContext) -> Result<(), EffectError> {
-    if matches!(*context.store, SlotStore::FleetLock(_)) {
+    if matches!(*context.store, LockStore::FleetLock(_)) {
         return Ok(());
     }
     let groups = &context.settings.lock.groups;

@@ -26,7 +26,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::quorum::EtcdLeadershipHandover;
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore, application::Application, etcd::recovery::recovery_halt_reason,
+    LockStore, LockStoreError, application::Application, etcd::recovery::recovery_halt_reason,
 };
 use lockkeeper_systemd::Systemd;
 use lockkeeper_workloads::remote_commands::Callers;
@@ -368,7 +368,7 @@ async fn warn_users(context: &EffectContext, notice: Duration) -> Result<(), Eff
 
 /// Transfers etcd's leadership to another machine. A failure is only logged, because etcd elects a
 /// new leader anyway when this machine goes down.
-async fn hand_over_etcd_leadership(store: &SlotStore) {
+async fn hand_over_etcd_leadership(store: &LockStore) {
     let handover = match node::node_ip_addresses() {
         Ok(addresses) => {
             store.transfer_etcd_leadership(&addresses).await.map_err(|why| why.to_string())

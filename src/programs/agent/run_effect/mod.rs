@@ -23,7 +23,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{outage::Outage, pending::PendingUpdates};
 use lockkeeper_host::{clock, node};
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
     task::{AbortHandle, JoinHandle},
@@ -136,7 +136,7 @@ impl EffectRunner {
         id: EffectId,
         effect: Effect,
         settings: &Arc<Settings>,
-        store: &Arc<SlotStore>,
+        store: &Arc<LockStore>,
         (state, policy): (&State, &Policy),
         pending: &PendingUpdates,
     ) {

@@ -17,7 +17,7 @@ use lockkeeper_config::hub::{
 };
 use lockkeeper_core::digest::encode_hex;
 use lockkeeper_host::{clock, state_file::fsync_parent_dir};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::LockStore;
 use lockkeeper_named_files::hub_files;
 use sha2::{Digest as _, Sha256};
 
@@ -289,7 +289,7 @@ impl Backup {
         };
         extract().map_err(file_error("restore", &self.file))?;
         if hub.store == HubLockStoreKind::Embedded {
-            begin_recovery(&SlotStore::Local(open_embedded_lock_store(
+            begin_recovery(&LockStore::Local(open_embedded_lock_store(
                 &hub.embedded_path,
                 Duration::ZERO,
             )?))

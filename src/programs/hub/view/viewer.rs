@@ -20,7 +20,7 @@ use lockkeeper_fleet::{
     shared_settings::SharedSettings,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{LockStore, LockStoreError};
 use lockkeeper_notify as notify;
 use tokio::{
     sync::Mutex,
@@ -97,7 +97,7 @@ impl CachedFleetReader {
         }
     }
 
-    pub(super) fn store(&self) -> &SlotStore {
+    pub(super) fn store(&self) -> &LockStore {
         &self.lock.store
     }
 

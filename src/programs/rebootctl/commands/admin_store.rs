@@ -6,7 +6,7 @@ use lockkeeper_config::{
     load_config,
     settings::{Settings, Strategy},
 };
-use lockkeeper_lock::{SlotStore, configured};
+use lockkeeper_lock::{LockStore, configured};
 
 use crate::error::CliError;
 
@@ -16,10 +16,10 @@ pub(crate) const AGENT_STATE_DIR: &str = "/var/lib/lockkeeper";
 
 /// Returns the hub with an administrator's rights and this machine's first group, if the caller has such
 /// a token and the hub accepts it. Without one, the caller still has the rights of any machine.
-pub(super) async fn hub_as_administrator() -> Result<Option<(SlotStore, String)>, CliError> {
+pub(super) async fn hub_as_administrator() -> Result<Option<(LockStore, String)>, CliError> {
     static NOTE: Once = Once::new();
     let found = hub_with_admin_token();
-    if let Some((SlotStore::FleetLock(hub), _)) = &found
+    if let Some((LockStore::FleetLock(hub), _)) = &found
         && hub.is_token_refused().await?
     {
         let note = "so this command has only the rights of an ordinary machine";
@@ -29,7 +29,7 @@ pub(super) async fn hub_as_administrator() -> Result<Option<(SlotStore, String)>
     Ok(found)
 }
 
-fn hub_with_admin_token() -> Option<(SlotStore, String)> {
+fn hub_with_admin_token() -> Option<(LockStore, String)> {
     File::open(ADMIN_TOKEN_FILE).ok()?;
     // The agent goes on with its last good configuration, so an error in it must not prevent a halt.
     let loaded = load_config(Path::new("/")).ok()?;
@@ -44,7 +44,7 @@ fn hub_with_admin_token() -> Option<(SlotStore, String)> {
 }
 
 /// Returns this machine's fleet's store, with the most rights that the caller has.
-pub(super) async fn store_of_fleet() -> Result<SlotStore, CliError> {
+pub(super) async fn store_of_fleet() -> Result<LockStore, CliError> {
     if let Some((hub, _)) = hub_as_administrator().await? {
         return Ok(hub);
     }

@@ -17,7 +17,7 @@ use lockkeeper_fleet::{
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use lockkeeper_notify as notify;
@@ -39,7 +39,7 @@ pub enum LockConnection {
     /// Through the local agent, over D-Bus.
     Agent,
     /// Directly in the lock store.
-    Store(SlotStore),
+    Store(LockStore),
 }
 
 impl LockConnection {
@@ -54,7 +54,7 @@ impl LockConnection {
         if target.endpoint.is_empty() {
             return Self::Agent;
         }
-        Self::Store(SlotStore::Etcd(EtcdStore::new(
+        Self::Store(LockStore::Etcd(EtcdStore::new(
             &etcd_access_from_target(target),
             &target.prefix,
         )))
@@ -141,7 +141,7 @@ impl LockConnection {
     }
 
     /// Returns the store itself, for what the agent does not pass on.
-    pub(super) async fn store(&self) -> Result<SlotStore, CliError> {
+    pub(super) async fn store(&self) -> Result<LockStore, CliError> {
         match self {
             Self::Agent => store_of_fleet().await,
             Self::Store(store) => Ok(store.clone()),

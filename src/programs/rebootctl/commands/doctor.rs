@@ -25,7 +25,7 @@ use lockkeeper_host::{
     accounts::UnixCredentials, clock, layout::SystemPathLayout, node, volatile_root,
 };
 use lockkeeper_lock::{
-    NodeRecord, SlotStore,
+    LockStore, NodeRecord,
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire::FLEET_LOCK_NONCE,
 };
@@ -139,7 +139,7 @@ pub async fn run_doctor_command(
 
 /// Gathers the facts about the lock at `--endpoint`, without inspecting this machine.
 async fn remote_lock_store_facts(
-    store: &SlotStore,
+    store: &LockStore,
     target: &LockSelectorArgs,
 ) -> DoctorLockStoreFacts {
     let access = etcd_access_from_target(target);
@@ -259,7 +259,7 @@ async fn configured_lock_store_facts(settings: &Settings) -> DoctorLockStoreFact
         cli_options: String::new(),
     };
     let store = EtcdStore::new(&access, &etcd.prefix);
-    lock.gather_facts(&SlotStore::Etcd(store)).await
+    lock.gather_facts(&LockStore::Etcd(store)).await
 }
 
 /// Returns an `etcdctl` command line for the etcd in `access`. The password file is omitted,
@@ -280,7 +280,7 @@ struct LockUnderDiagnosis<'a> {
 }
 
 impl LockUnderDiagnosis<'_> {
-    async fn gather_facts(self, store: &SlotStore) -> DoctorLockStoreFacts {
+    async fn gather_facts(self, store: &LockStore) -> DoctorLockStoreFacts {
         let own = node::node_ip_addresses().unwrap_or_default();
         let cluster = match store.etcd_cluster_status(&own).await {
             Ok(Some(cluster)) => Ok(cluster),
@@ -306,7 +306,7 @@ impl LockUnderDiagnosis<'_> {
     /// Reads each lock group separately, so that an unreadable group does not hide the others.
     async fn read_groups(
         &self,
-        store: &SlotStore,
+        store: &LockStore,
         has_local_member: bool,
     ) -> BTreeMap<String, Result<LockGroupView, String>> {
         let mut groups = match self.groups {
@@ -333,7 +333,7 @@ impl LockUnderDiagnosis<'_> {
 
 /// Returns the agents that report to etcd, and the hub's clients that hold a slot in `views`.
 async fn read_node_facts<'a>(
-    store: &SlotStore,
+    store: &LockStore,
     views: impl Iterator<Item = &'a LockGroupView>,
 ) -> Result<BTreeMap<String, DoctorNodeFacts>, String> {
     let (records, alive) = tokio::try_join!(store.node_records(), store.alive_nodes())

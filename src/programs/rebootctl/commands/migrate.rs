@@ -6,7 +6,7 @@ use std::path::Path;
 use lockkeeper_config::{self as config, settings::Strategy};
 use lockkeeper_host::node;
 use lockkeeper_lock::{
-    SlotStore,
+    LockStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use lockkeeper_migrate::{ForeignLockProgram, LockImportPlan, plan_lock_import};
@@ -69,14 +69,14 @@ async fn import_foreign_lock(
 
 /// Opens the etcd lock store in this machine's configuration, even while the strategy is still
 /// "off".
-fn open_configured_lock_store(root: &Path) -> Result<SlotStore, CliError> {
+fn open_configured_lock_store(root: &Path) -> Result<LockStore, CliError> {
     let settings = config::load_config(root)?.settings;
     if matches!(settings.strategy, Strategy::Reboot | Strategy::FleetLock) {
         let why = "this machine's lock is not in etcd: set strategy = \"etcd-lock\", or \"off\" until the lock is migrated";
         return Err(CliError::failed(why));
     }
     let access = EtcdConnectionSettings::from(&settings.etcd);
-    Ok(SlotStore::Etcd(EtcdStore::new(&access, &settings.etcd.prefix)))
+    Ok(LockStore::Etcd(EtcdStore::new(&access, &settings.etcd.prefix)))
 }
 
 /// Maps a holder id of the other program to a lockkeeper node id. locksmith uses machine ids, from

@@ -10,7 +10,7 @@ use lockkeeper_core::lock::{
     semaphore::LockSlotHolder,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::wire};
+use lockkeeper_lock::{LockStore, LockStoreError, fleetlock::wire};
 use lockkeeper_migrate::{
     ForeignLockHolder, ForeignLockProgram, ForeignSemaphores, LockGroupBeforeImport,
     LockImportGroupChanges, LockImportGroupOutcome, LockImportPlan,
@@ -18,7 +18,7 @@ use lockkeeper_migrate::{
 
 /// Reads the current state in lockkeeper's store of each valid group in `found`.
 pub async fn read_destination_groups_before_import(
-    store: &SlotStore,
+    store: &LockStore,
     found: &ForeignSemaphores,
 ) -> Result<BTreeMap<String, LockGroupBeforeImport>, LockStoreError> {
     let known = store.group_names().await?;
@@ -43,7 +43,7 @@ pub async fn read_destination_groups_before_import(
 /// Fails if the store cannot be reached; some changes may have been made by then. It is safe to run
 /// again.
 pub async fn apply_lock_migration(
-    store: &SlotStore,
+    store: &LockStore,
     plan: &mut LockImportPlan,
     by: &Author,
 ) -> Result<(), LockStoreError> {

@@ -7,7 +7,7 @@ use lockkeeper_config::{
     settings::{HUB_TOKEN_FILE, Settings},
 };
 use lockkeeper_host::node;
-use lockkeeper_lock::{SlotStore, configured, fleetlock::access::AccessRequest};
+use lockkeeper_lock::{LockStore, configured, fleetlock::access::AccessRequest};
 use lockkeeper_named_files::AGENT_SERVICE;
 
 use super::files::{PlannedFile, Readers};
@@ -19,10 +19,10 @@ use crate::{
 /// Returns the files that replace the agent's `token`, if the hub says that it is an administrator's.
 /// A hub before 0.3 cannot say that.
 pub(super) async fn split_administrator_token(
-    hub: &SlotStore,
+    hub: &LockStore,
     token: &[u8],
 ) -> Result<Option<[PlannedFile; 2]>, CliError> {
-    let SlotStore::FleetLock(hub) = hub else { return Ok(None) };
+    let LockStore::FleetLock(hub) = hub else { return Ok(None) };
     let token_for = Some(node::read_own_node_id().map_err(CliError::from_error)?);
     let access = hub.access(&AccessRequest { token_for }).await?;
     let Some(access) = access.filter(|access| access.is_administrator) else { return Ok(None) };

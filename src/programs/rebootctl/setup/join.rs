@@ -11,7 +11,7 @@ use lockkeeper_config::settings::{FleetLockSettings, HUB_TOKEN_FILE, Settings, S
 use lockkeeper_host::node;
 use lockkeeper_http::{self as http, HttpClientOptions, HttpProxy};
 use lockkeeper_lock::{
-    LockStoreError, SlotStore, configured,
+    LockStore, LockStoreError, configured,
     fleetlock::{
         HUB_ADDRESSES_FILE,
         join::{JoinString, VERIFIED_BY_CA, certificate_fingerprint, machine_token},
@@ -213,7 +213,7 @@ async fn test_connection(
     mut settings: Settings,
     files: &[PlannedFile],
     dir: &Path,
-) -> Result<SlotStore, CliError> {
+) -> Result<LockStore, CliError> {
     let Settings { etcd, fleet_lock, .. } = &mut settings;
     let paths: [&mut Option<PathBuf>; 6] = [
         &mut etcd.ca_file,
