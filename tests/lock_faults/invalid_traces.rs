@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use lockkeeper_core::lock::semaphore::{GroupHalt, GroupSemaphore, LockQueueTicket};
 use support::trace::{
-    Change, CheckedTrace, Intent, Trace, TraceAssumptions, Violation, check, intent_key,
+    CheckedTrace, Intent, KeyWrite, Trace, TraceAssumptions, Violation, check, intent_key,
 };
 
 use crate::agent::claim;
@@ -28,14 +28,14 @@ impl TraceBuilder {
     fn put(&mut self, key: &str, value: impl Into<Vec<u8>>, lease: i64) {
         let key = format!("{PREFIX}/{key}");
         let create = *self.created.entry(key.clone()).or_insert(self.revision + 1);
-        let change = Change { key, value: Some(value.into()), create_revision: create, lease };
+        let change = KeyWrite { key, value: Some(value.into()), create_revision: create, lease };
         self.trace.entry(self.revision + 1).or_default().push(change);
     }
 
     fn delete(&mut self, key: &str) {
         let key = format!("{PREFIX}/{key}");
         self.created.remove(&key);
-        let change = Change { key, value: None, create_revision: 0, lease: 0 };
+        let change = KeyWrite { key, value: None, create_revision: 0, lease: 0 };
         self.trace.entry(self.revision + 1).or_default().push(change);
     }
 

@@ -264,15 +264,15 @@ mod tests {
 
     #[test]
     fn malformed_and_non_canonical_indexes_are_rejected() {
-        type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
+        type Mutation<'a> = &'a dyn Fn(&mut Vec<u8>);
         let good = sample_chunk_index().to_bytes();
-        let refused = |change: Change<'_>| {
+        let refused = |change: Mutation<'_>| {
             let mut text = good.clone();
             change(&mut text);
             ChunkIndex::parse(&text).unwrap_err().to_string()
         };
         let order = CHUNK_INDEX_HEADER_SIZE + 3 * CHUNK_ENTRY_SIZE;
-        let cases: [(Change<'_>, &str); 11] = [
+        let cases: [(Mutation<'_>, &str); 11] = [
             (&|text| text.truncate(10), "too short"),
             (&|text| text[7] = b'2', "unknown format"),
             (&|text| text.push(0), "does not have the length"),

@@ -380,8 +380,8 @@ pub(crate) mod tests {
 
     #[test]
     fn package_fields_with_unsafe_characters_are_rejected() {
-        type Change = fn(&mut ReleasePackage);
-        let cases: [(Change, &str); 5] = [
+        type Mutation = fn(&mut ReleasePackage);
+        let cases: [(Mutation, &str); 5] = [
             (|p| p.name = "../x".into(), "name"),
             (|p| p.name = String::new(), "name"),
             (|p| p.arch = "all ".into(), "architecture"),

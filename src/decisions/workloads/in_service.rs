@@ -21,7 +21,7 @@ const MAX_STOPPED: usize = 200;
 
 /// The state of one service, container or probe. One that is stopped on purpose, or is a job, has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum WorkloadStatus {
     Working,
     /// It is still starting, or its state is unknown.
     Unsure(String),
@@ -54,11 +54,12 @@ impl ServiceMemory {
     /// Takes note of the present `conditions`, and returns the faults, the newest first.
     pub fn update(
         &mut self,
-        conditions: &BTreeMap<String, Condition>,
+        conditions: &BTreeMap<String, WorkloadStatus>,
         now: Timestamp,
     ) -> Vec<ServiceFault> {
-        let is_down =
-            |name: &String| conditions.get(name).is_some_and(|found| *found != Condition::Working);
+        let is_down = |name: &String| {
+            conditions.get(name).is_some_and(|found| *found != WorkloadStatus::Working)
+        };
 
         self.follow_stops(conditions);
         self.expected.retain(is_down);
@@ -66,13 +67,13 @@ impl ServiceMemory {
         self.down_since.retain(|name, _| is_down(name));
         let mut faults = Vec::new();
         for (name, condition) in conditions {
-            let (Condition::Unsure(text) | Condition::Failed(text)) = condition else {
+            let (WorkloadStatus::Unsure(text) | WorkloadStatus::Failed(text)) = condition else {
                 self.expected.insert(name.clone());
                 continue;
             };
             if self.expected.contains(name) && !self.accepted.contains(name) {
                 let since = *self.down_since.entry(name.clone()).or_insert(now);
-                let has_failed = matches!(condition, Condition::Failed(_));
+                let has_failed = matches!(condition, WorkloadStatus::Failed(_));
                 faults.push(ServiceFault { text: text.clone(), since, has_failed });
             }
         }
@@ -81,9 +82,12 @@ impl ServiceMemory {
     }
 
     /// Notes what has stopped, and expects it again as soon as it works or fails.
-    fn follow_stops(&mut self, conditions: &BTreeMap<String, Condition>) {
+    fn follow_stops(&mut self, conditions: &BTreeMap<String, WorkloadStatus>) {
         let is_back = |name: &mut String| {
-            matches!(conditions.get(name), Some(Condition::Working | Condition::Failed(_)))
+            matches!(
+                conditions.get(name),
+                Some(WorkloadStatus::Working | WorkloadStatus::Failed(_))
+            )
         };
         self.expected.extend(self.stopped.extract_if(.., is_back));
         let counted = self.expected.difference(&self.accepted);
@@ -122,43 +126,47 @@ impl ServiceMemory {
 
 /// `events` are those of the unit in this boot.
 #[must_use]
-pub fn condition_of_unit(
+pub fn status_of_unit(
     unit: &SystemdUnit,
     events: &[WorkloadEvent],
     now: Timestamp,
-) -> Option<Condition> {
+) -> Option<WorkloadStatus> {
     let has_path = unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("path"));
     let is_job = has_path || (unit.has_timer() && unit.restart != "always");
     if unit.kind() != "service" || is_job || !unit.is_required() {
         return None;
     }
     if let Some(why) = describe_failure(unit, events, (Timestamp::MIN, now)) {
-        Some(Condition::Failed(why))
+        Some(WorkloadStatus::Failed(why))
     } else if unit.has_load_error() && unit.active == "inactive" {
-        Some(Condition::Failed(unit.describe_load_error()))
+        Some(WorkloadStatus::Failed(unit.describe_load_error()))
     } else if unit.has_timer() {
         // Some jobs have `Restart=always` too, so it is expected only once it has outlasted a job.
         let is_old = unit.since.is_some_and(|since| now.duration_since(since) >= MAX_WAIT_FOR_JOB);
-        (unit.sub == "running" && is_old).then_some(Condition::Working)
+        (unit.sub == "running" && is_old).then_some(WorkloadStatus::Working)
     } else if unit.is_awaiting_restart() {
         // A worker may exit by design, and be started again.
         let text = format!("{} has crashed, and waits for its restart", unit.name);
-        Some(if unit.result == "success" { Condition::Working } else { Condition::Unsure(text) })
+        Some(if unit.result == "success" {
+            WorkloadStatus::Working
+        } else {
+            WorkloadStatus::Unsure(text)
+        })
     } else if unit.should_be_recorded() && unit.service_type != "oneshot" {
-        Some(Condition::Working)
+        Some(WorkloadStatus::Working)
     } else {
         let is_starting = unit.active == "activating" || unit.has_job;
-        is_starting.then(|| Condition::Unsure(format!("{} is still starting", unit.name)))
+        is_starting.then(|| WorkloadStatus::Unsure(format!("{} is still starting", unit.name)))
     }
 }
 
 /// `events` are those of its engine since about the container's exit.
 #[must_use]
-pub fn condition_of_container(
+pub fn status_of_container(
     container: &Container,
     events: &[WorkloadEvent],
     now: Timestamp,
-) -> Option<Condition> {
+) -> Option<WorkloadStatus> {
     let Container { policy, health, exit_code, error, .. } = container;
     let is_job = *policy == RestartPolicy::No && container.ports.is_empty();
     // A unit or an orchestrator answers for its own containers.
@@ -177,22 +185,22 @@ pub fn condition_of_container(
             if is_in_restart_loop(container.restarts, container.started, now)
                 || (container.restarting && container.restarts > 1)
             {
-                Condition::Failed(format!("{name} keeps restarting"))
+                WorkloadStatus::Failed(format!("{name} keeps restarting"))
             } else if container.restarting || container.is_still_starting(uptime) {
-                Condition::Unsure(format!("{name} is still starting"))
+                WorkloadStatus::Unsure(format!("{name} is still starting"))
             } else if *health == ContainerHealth::Unhealthy {
-                Condition::Failed(format!("{name} is unhealthy"))
+                WorkloadStatus::Failed(format!("{name} is unhealthy"))
             } else {
-                Condition::Working
+                WorkloadStatus::Working
             },
         );
     }
     if !error.is_empty() {
-        return Some(Condition::Failed(format!("{name} is not running: {error}")));
+        return Some(WorkloadStatus::Failed(format!("{name} is not running: {error}")));
     }
     let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
     (last_event != Some(WorkloadEventKind::Stopped) && *exit_code != 0 && !container.is_kept_up())
-        .then(|| Condition::Failed(format!("{name} has exited with status {exit_code}")))
+        .then(|| WorkloadStatus::Failed(format!("{name} has exited with status {exit_code}")))
 }
 
 #[cfg(test)]
@@ -202,12 +210,12 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
-    fn letter(condition: Option<&Condition>) -> char {
+    fn letter(condition: Option<&WorkloadStatus>) -> char {
         match condition {
             None => '-',
-            Some(Condition::Working) => 'w',
-            Some(Condition::Unsure(_)) => '?',
-            Some(Condition::Failed(_)) => 'f',
+            Some(WorkloadStatus::Working) => 'w',
+            Some(WorkloadStatus::Unsure(_)) => '?',
+            Some(WorkloadStatus::Failed(_)) => 'f',
         }
     }
 
@@ -231,9 +239,9 @@ mod tests {
             let (mut memory, mut faults) = (ServiceMemory::default(), Vec::new());
             for step in history.chars() {
                 let all = [
-                    Condition::Working,
-                    Condition::Unsure(String::new()),
-                    Condition::Failed(String::new()),
+                    WorkloadStatus::Working,
+                    WorkloadStatus::Unsure(String::new()),
+                    WorkloadStatus::Failed(String::new()),
                 ];
                 let found = all.into_iter().filter(|condition| letter(Some(condition)) == step);
                 match step {
@@ -254,14 +262,14 @@ mod tests {
     fn only_the_last_stopped_workloads_are_remembered() {
         let mut memory = ServiceMemory::default();
         for number in 0..=2 * MAX_STOPPED {
-            memory.update(&[(number.to_string(), Condition::Working)].into(), NOW);
+            memory.update(&[(number.to_string(), WorkloadStatus::Working)].into(), NOW);
         }
         let last: Vec<_> = (MAX_STOPPED..2 * MAX_STOPPED).map(|n| n.to_string()).collect();
         assert_eq!(memory.stopped, last);
     }
 
     #[test]
-    fn a_job_or_a_stopped_service_has_no_condition() {
+    fn a_job_or_a_stopped_service_has_no_status() {
         let web = running_service("web.service");
         let is = |active: &str| SystemdUnit { active: active.to_owned(), ..web.clone() };
         let job = SystemdUnit { triggered_by: vec!["web.timer".to_owned()], ..is("failed") };
@@ -281,7 +289,7 @@ mod tests {
             (is("inactive"), '-'),
             (job, '-'),
         ] {
-            assert_eq!(letter(condition_of_unit(&unit, &[], NOW).as_ref()), expected, "{unit:?}");
+            assert_eq!(letter(status_of_unit(&unit, &[], NOW).as_ref()), expected, "{unit:?}");
         }
     }
 
@@ -302,7 +310,7 @@ mod tests {
             let failed = SystemdUnit { active: "failed".to_owned(), ..restarted.clone() };
             let (mut memory, mut faults) = (ServiceMemory::default(), Vec::new());
             for unit in [running, restarted, failed] {
-                let found = condition_of_unit(&unit, &[], now).map(|found| (unit.name, found));
+                let found = status_of_unit(&unit, &[], now).map(|found| (unit.name, found));
                 faults = memory.update(&found.into_iter().collect(), now);
             }
             assert_eq!(faults.len(), usize::from(counts), "{restart} for {hours} h");
@@ -310,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_or_a_stopped_container_has_no_condition() {
+    fn a_job_or_a_stopped_container_has_no_status() {
         let exited = |container, exit_code| Container { running: false, exit_code, ..container };
         let job = Container { policy: RestartPolicy::No, ..running_container("app") };
         let app = Container { policy: RestartPolicy::UnlessStopped, ..job.clone() };
@@ -323,7 +331,7 @@ mod tests {
             (exited(job, 1), '-'),
         ] {
             assert_eq!(
-                letter(condition_of_container(&container, &[], NOW).as_ref()),
+                letter(status_of_container(&container, &[], NOW).as_ref()),
                 expected,
                 "{container:?}"
             );

@@ -162,8 +162,8 @@ mod tests {
 
     #[test]
     fn a_root_with_wrong_mount_properties_or_child_datasets_is_rejected() {
-        type Change = fn(&mut ZfsDataset);
-        let changes: [Change; 3] = [
+        type Mutation = fn(&mut ZfsDataset);
+        let changes: [Mutation; 3] = [
             |root| root.canmount = "on".to_owned(),
             |root| root.mountpoint = "legacy".to_owned(),
             |root| root.mountpoint = "/mnt".to_owned(),

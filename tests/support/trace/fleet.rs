@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockSlotHolder};
 
-use super::{Change, Intent};
+use super::{Intent, KeyWrite};
 
 /// The state of one lock group at some revision.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +87,7 @@ impl LockSnapshot {
         &mut self,
         prefix: &str,
         revision: i64,
-        changes: &[Change],
+        changes: &[KeyWrite],
     ) -> Result<RevisionWrites, String> {
         let mut written = RevisionWrites::default();
         for change in changes {
@@ -115,7 +115,7 @@ impl Group {
         name: &str,
         key: &str,
         revision: i64,
-        change: &Change,
+        change: &KeyWrite,
         written: &mut RevisionWrites,
     ) -> Result<(), String> {
         let (value, lease) = (change.value.as_deref(), change.lease);

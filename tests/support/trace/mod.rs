@@ -17,7 +17,7 @@ pub use rules::{Admission, CheckedTrace, TraceAssumptions, Violation, check, che
 
 /// A put or delete of one etcd key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct KeyWrite {
     pub key: String,
     /// The new value; `None` when the key was deleted.
     pub value: Option<Vec<u8>>,
@@ -28,7 +28,7 @@ pub struct Change {
 }
 
 /// The history of the lock's keys: all changes, grouped by etcd revision.
-pub type Trace = BTreeMap<i64, Vec<Change>>;
+pub type Trace = BTreeMap<i64, Vec<KeyWrite>>;
 
 /// An action that a node or an administrator is about to take. Stored under
 /// `<prefix>/intents/<actor>`; the latest value applies.
@@ -66,7 +66,7 @@ pub fn record_events(trace: &mut Trace, events: &[Event]) {
     for event in events {
         let Some(kv) = event.kv() else { continue };
         let put = event.event_type() == EventType::Put;
-        new.entry(kv.mod_revision()).or_default().push(Change {
+        new.entry(kv.mod_revision()).or_default().push(KeyWrite {
             key: String::from_utf8_lossy(kv.key()).into_owned(),
             value: put.then(|| kv.value().to_vec()),
             create_revision: kv.create_revision(),

@@ -93,8 +93,8 @@ fn every_barrier_is_installed_before_later_releases() {
 
 #[test]
 fn each_hold_reason_has_a_message() {
-    type Change = fn(&mut ReleaseOffer, &mut ChannelNodeFacts);
-    let cases: [(Change, &str); 9] = [
+    type Mutation = fn(&mut ReleaseOffer, &mut ChannelNodeFacts);
+    let cases: [(Mutation, &str); 9] = [
         (|o, _| o.recalled = Some("boots no more".into()), "2.0.0 was recalled: boots no more"),
         (
             |o, n| n.denied = [o.version.clone()].into(),
@@ -262,8 +262,8 @@ fn later_releases_reach_a_node_that_took_a_mistyped_version() {
 
 #[test]
 fn rollback_is_not_held_by_the_conditions_of_an_update() {
-    type Change = fn(&mut ChannelListing);
-    let changes: [Change; 4] = [
+    type Mutation = fn(&mut ChannelListing);
+    let changes: [Mutation; 4] = [
         |listing| listing.releases[0].rollout = Rollout::Share(0.0),
         |listing| listing.releases[0].expires = Some(fixed_now()),
         |listing| listing.releases[0].from = Some("<1".parse().unwrap()),

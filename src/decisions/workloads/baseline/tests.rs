@@ -125,7 +125,7 @@ fn only_lasting_facts_are_selected() {
 
 #[test]
 fn changes_are_blamed_on_the_update_only_with_local_evidence() {
-    type Change = fn(&mut BaselineMeasurements);
+    type Mutation = fn(&mut BaselineMeasurements);
     fn set_reachability(
         now: &mut BaselineMeasurements,
         lock: TcpReachability,
@@ -140,7 +140,7 @@ fn changes_are_blamed_on_the_update_only_with_local_evidence() {
         lookup
     }
     use TcpReachability::{Answered, NoRoute, Silent};
-    let cases: [(&str, Change, &str); 18] = [
+    let cases: [(&str, Mutation, &str); 18] = [
         ("nothing changes", |_| {}, ""),
         ("a port closes", |now| drop(now.network.listeners.remove(1)), "port 7001/tcp"),
         ("a random port moves", |now| now.network.listeners[1].port.number = 7002, ""),

@@ -35,7 +35,7 @@ const BLAME_SCHEMA: u32 = 1;
 
 /// The earlier updates that the last health check has blamed.
 #[derive(Default, Serialize, Deserialize)]
-struct Blame {
+struct BlamedUpdates {
     schema: u32,
     /// Identifies the cycle by its workload record.
     recorded: Timestamp,
@@ -52,8 +52,8 @@ fn blame_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("earlier-updates.json")
 }
 
-fn load_blame(context: &ExecutorContext) -> Result<Option<Blame>, WorkloadError> {
-    let blame: Option<Blame> =
+fn load_blame(context: &ExecutorContext) -> Result<Option<BlamedUpdates>, WorkloadError> {
+    let blame: Option<BlamedUpdates> =
         state_file::read_state_file(&blame_path(&context.layout), BLAME_SCHEMA)?;
     let Some(blame) = blame else { return Ok(None) };
     let record = record_file::load_workload_record(context)?;
@@ -172,7 +172,7 @@ pub(crate) async fn blame_earlier_updates(
             .iter()
             .map(|plan| plan.id.clone())
             .collect();
-        let blame = Blame {
+        let blame = BlamedUpdates {
             schema: BLAME_SCHEMA,
             recorded: record.taken,
             missing: report.missing.clone(),
@@ -210,7 +210,8 @@ pub(crate) fn blamed_plans(
 
 /// Deletes the files of the earlier plans that the ending cycle has rolled back.
 pub(crate) fn clean_up(layout: &SystemPathLayout) -> Result<(), WorkloadError> {
-    let blame: Option<Blame> = state_file::read_state_file(&blame_path(layout), BLAME_SCHEMA)?;
+    let blame: Option<BlamedUpdates> =
+        state_file::read_state_file(&blame_path(layout), BLAME_SCHEMA)?;
     for id in blame.unwrap_or_default().plans {
         if plans::has_rollback_started(layout, &id)? {
             confirm::delete_confirmed_plan_files(layout, &id)?;

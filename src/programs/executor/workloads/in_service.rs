@@ -13,7 +13,7 @@ use lockkeeper_host::clock;
 use lockkeeper_workloads::{
     check::HealthCheckOutcome,
     container::ContainerEngine,
-    in_service::{Condition, ServiceMemory, condition_of_container, condition_of_unit},
+    in_service::{ServiceMemory, WorkloadStatus, status_of_container, status_of_unit},
 };
 use tracing::warn;
 
@@ -26,7 +26,7 @@ use crate::{context::ExecutorContext, conversions::or_dbus_failed_error, error::
 /// The event of a stop may come this long before the container's exit.
 const LONGEST_STOP: SignedDuration = SignedDuration::from_mins(10);
 
-type Conditions = BTreeMap<String, Condition>;
+type WorkloadStatuses = BTreeMap<String, WorkloadStatus>;
 
 pub(crate) async fn accept_faults(context: &ExecutorContext, names: &[&str]) -> Result<(), Error> {
     let _guard = context.service_memory_lock.lock().await;
@@ -86,7 +86,7 @@ async fn observe_units(
     context: &ExecutorContext,
     memory: &ServiceMemory,
     watches_all: bool,
-) -> Result<Conditions, WorkloadError> {
+) -> Result<WorkloadStatuses, WorkloadError> {
     let systemd = &context.systemd;
     let mut units = if watches_all { systemd.workload_services().await? } else { BTreeMap::new() };
     // At a boot, a service is inactive until its turn comes.
@@ -108,7 +108,7 @@ async fn observe_units(
     let now = clock::wall_clock_now();
     Ok(units
         .iter()
-        .filter_map(|(name, unit)| Some((name.clone(), condition_of_unit(unit, &events, now)?)))
+        .filter_map(|(name, unit)| Some((name.clone(), status_of_unit(unit, &events, now)?)))
         .collect())
 }
 
@@ -116,7 +116,7 @@ async fn observe_units(
 async fn observe_containers(
     context: &ExecutorContext,
     memory: &mut ServiceMemory,
-) -> Option<Conditions> {
+) -> Option<WorkloadStatuses> {
     let expected = || memory.expected.iter().filter(|name| name.starts_with("container "));
     let is_of_podman = |name: &String| name.ends_with("(podman)");
     let observe = async {
@@ -127,7 +127,7 @@ async fn observe_containers(
         } else {
             containers::connect_busy_engines(&context.systemd, has_had_podman).await?
         };
-        let mut conditions = Conditions::new();
+        let mut conditions = WorkloadStatuses::new();
         for client in &clients {
             let mut found = client.list_containers().await?;
             if client.engine() == ContainerEngine::Podman {
@@ -151,7 +151,7 @@ async fn observe_containers(
                 None => Vec::new(),
             };
             conditions.extend(found.iter().filter_map(|container| {
-                Some((container.workload_name(), condition_of_container(container, &events, now)?))
+                Some((container.workload_name(), status_of_container(container, &events, now)?))
             }));
         }
         Ok::<_, containers::ContainerError>((!clients.is_empty()).then_some(conditions))
@@ -159,22 +159,22 @@ async fn observe_containers(
     observe.await.unwrap_or_else(|error| {
         let why = format_error_chain(&error);
         let unknown = |name: &String| {
-            (name.clone(), Condition::Unsure(format!("{name} cannot be inspected: {why}")))
+            (name.clone(), WorkloadStatus::Unsure(format!("{name} cannot be inspected: {why}")))
         };
         Some(expected().map(unknown).collect())
     })
 }
 
-async fn observe_probes(context: &ExecutorContext) -> Conditions {
+async fn observe_probes(context: &ExecutorContext) -> WorkloadStatuses {
     let Some(results) = checks::run_probes(context).await else {
         let why = "its probes are unknown, because its configuration has an error".to_owned();
-        return [("configuration".to_owned(), Condition::Unsure(why))].into();
+        return [("configuration".to_owned(), WorkloadStatus::Unsure(why))].into();
     };
     let conditions = results.into_iter().map(|result| {
         let condition = match result.outcome {
-            HealthCheckOutcome::Passed => Condition::Working,
-            HealthCheckOutcome::Failed(why) => Condition::Failed(why),
-            HealthCheckOutcome::CannotRun(why) => Condition::Unsure(why),
+            HealthCheckOutcome::Passed => WorkloadStatus::Working,
+            HealthCheckOutcome::Failed(why) => WorkloadStatus::Failed(why),
+            HealthCheckOutcome::CannotRun(why) => WorkloadStatus::Unsure(why),
         };
         (result.name, condition)
     });

@@ -44,7 +44,7 @@ impl Fields {
     }
 }
 
-pub(super) enum Change {
+pub(super) enum StoreWrite {
     Group(String, SemaphoreAdminOp),
     Quarantine(QuarantineChange),
     Setting(SharedSetting),
@@ -71,7 +71,7 @@ pub(super) struct Proposal<'a> {
     pub needs_reason: bool,
     /// What the next page says.
     pub notice: &'static str,
-    pub changes: Vec<Change>,
+    pub changes: Vec<StoreWrite>,
 }
 
 /// The input from which a [`Proposal`] is made.
@@ -182,7 +182,7 @@ impl<'a> Proposal<'a> {
 }
 
 pub(super) struct ConfirmedChanges {
-    changes: Vec<Change>,
+    changes: Vec<StoreWrite>,
     reason: String,
 }
 
@@ -219,8 +219,8 @@ impl<'a> Request<'a> {
         if self.groups.len() > 1 { self.groups.clone() } else { Vec::new() }
     }
 
-    fn in_each_group(&self, op: &SemaphoreAdminOp) -> Vec<Change> {
-        self.groups.iter().map(|group| Change::Group((*group).to_owned(), op.clone())).collect()
+    fn in_each_group(&self, op: &SemaphoreAdminOp) -> Vec<StoreWrite> {
+        self.groups.iter().map(|group| StoreWrite::Group((*group).to_owned(), op.clone())).collect()
     }
 
     fn halts(&self) -> impl Iterator<Item = (&'a str, &'a GroupHalt)> {
@@ -262,7 +262,7 @@ impl<'a> Request<'a> {
             format!("{group}, by {}: {}", halt.by, halt.reason.summary())
         };
         let end = |(group, halt): (&str, &GroupHalt)| {
-            Change::Group(group.to_owned(), SemaphoreAdminOp::EndHalt(halt.clone()))
+            StoreWrite::Group(group.to_owned(), SemaphoreAdminOp::EndHalt(halt.clone()))
         };
         Proposal {
             label: "Resume",
@@ -296,7 +296,7 @@ impl<'a> Request<'a> {
             explanation: "No machine installs this version, even if it is a security update. Machines that have it keep it, and a newer version is installed as usual.",
             needs_reason: true,
             notice: "Quarantined.",
-            changes: is_new.then_some(Change::Quarantine(change)).into_iter().collect(),
+            changes: is_new.then_some(StoreWrite::Quarantine(change)).into_iter().collect(),
             ..Proposal::default()
         })
     }
@@ -312,7 +312,7 @@ impl<'a> Request<'a> {
             explanation: "The machines install these versions in their next turn. If the cause remains, the first of them fails again.",
             details: entry.versions.iter().map(|version| version.named.to_string()).collect(),
             notice: "The quarantine is lifted.",
-            changes: vec![Change::Quarantine(QuarantineChange::Lift(lift))],
+            changes: vec![StoreWrite::Quarantine(QuarantineChange::Lift(lift))],
             ..Proposal::default()
         }
     }
@@ -392,7 +392,7 @@ impl<'a> Request<'a> {
             })
         };
         let withdraw = |(group, order): (&str, &FleetOrder)| {
-            Change::Group(group.to_owned(), SemaphoreAdminOp::WithdrawOrder { id: order.id })
+            StoreWrite::Group(group.to_owned(), SemaphoreAdminOp::WithdrawOrder { id: order.id })
         };
         Proposal {
             label: "Withdraw",
@@ -412,7 +412,7 @@ impl<'a> Request<'a> {
             return Proposal::default();
         };
         let unlock = |group: &&str| {
-            Change::Group((*group).to_owned(), SemaphoreAdminOp::Unlock(holder.node.clone()))
+            StoreWrite::Group((*group).to_owned(), SemaphoreAdminOp::Unlock(holder.node.clone()))
         };
         Proposal {
             label: "Free its slot",
@@ -432,19 +432,19 @@ impl<'a> Request<'a> {
 
 async fn apply(
     handler: &FleetLockRequestHandler,
-    change: Change,
+    change: StoreWrite,
     login: &Login,
     reason: &str,
 ) -> Result<(), HubResponse> {
     let (group, op) = match change {
-        Change::Quarantine(change) => {
+        StoreWrite::Quarantine(change) => {
             return handler.change_quarantine(change, &login.caller).await.map(drop);
         }
-        Change::Setting(setting) => {
+        StoreWrite::Setting(setting) => {
             return handler.read_or_change_settings(Some(setting), &login.caller).await.map(drop);
         }
         // An ordinary change of the setting would keep a freeze that is in effect.
-        Change::EndFreeze { old, rest } => {
+        StoreWrite::EndFreeze { old, rest } => {
             let shorten = |all: &mut SharedSettings| {
                 if all.values.contains(&old) && all.apply(&rest).is_ok() {
                     return Ok(());
@@ -457,14 +457,14 @@ async fn apply(
             handler.settings.note_change();
             return Ok(result.map(drop)?);
         }
-        Change::Forget(id) => {
+        StoreWrite::Forget(id) => {
             let request = PublishNodeRecordRequest { id: id.clone(), record: None };
             handler
                 .store_or_delete_node_record(request, &login.caller, HubContact::default())
                 .await?;
             return Ok(handler.store.forget_machine(&id).await?);
         }
-        Change::Group(group, op) => (group, op),
+        StoreWrite::Group(group, op) => (group, op),
     };
     if matches!(op, SemaphoreAdminOp::EndHalt(_))
         && let Some(why) = handler.losses.reason_not_to_lift().await?

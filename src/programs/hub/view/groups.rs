@@ -15,7 +15,7 @@ use lockkeeper_lock::fleetlock::access::short_digest;
 use serde_json::json;
 
 use super::{
-    actions::{Change, Proposal, Request},
+    actions::{Proposal, Request, StoreWrite},
     frame::Frame,
 };
 
@@ -110,7 +110,7 @@ impl<'a> Request<'a> {
             details: vec![format!("{from} to {to}")],
             needs_reason: true,
             notice: "The freeze is set. The machines follow within a minute.",
-            changes: vec![Change::Setting(all)],
+            changes: vec![StoreWrite::Setting(all)],
             ..Proposal::default()
         })
     }
@@ -128,7 +128,9 @@ impl<'a> Request<'a> {
             explanation: "The machines take their turns again in their windows. Other freezes stay.",
             details: vec![text],
             notice: "The freeze has ended.",
-            changes: Vec::from_iter(old.map(|old| Change::EndFreeze { old: old.clone(), rest })),
+            changes: Vec::from_iter(
+                old.map(|old| StoreWrite::EndFreeze { old: old.clone(), rest }),
+            ),
             ..Proposal::default()
         }
     }

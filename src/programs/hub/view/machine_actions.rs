@@ -7,7 +7,7 @@ use lockkeeper_core::lock::{
 };
 use lockkeeper_fleet::{overview::FleetMachine, record::NodeUpdateStatus};
 
-use super::actions::{Change, Proposal, Request, describe_order};
+use super::actions::{Proposal, Request, StoreWrite, describe_order};
 
 /// The actions that a machine's page offers, if they are possible.
 pub(super) const MACHINE_ACTIONS: [&str; 4] = ["apply", "restart", "rollback", "forget"];
@@ -100,7 +100,7 @@ impl<'a> Request<'a> {
                 .into_iter()
                 .collect(),
             notice: "Ordered. The machine takes the order within a minute.",
-            changes: vec![Change::Group(group.clone(), SemaphoreAdminOp::Order(order))],
+            changes: vec![StoreWrite::Group(group.clone(), SemaphoreAdminOp::Order(order))],
             ..Proposal::default()
         })
     }
@@ -110,7 +110,7 @@ impl<'a> Request<'a> {
         let machine = self.fleet.machines.get(id).filter(|machine| machine.silent_secs.is_some());
         let Some(machine) = machine else { return Proposal::default() };
         let mut unlock = self.unlock();
-        unlock.changes.push(Change::Forget(id.to_owned()));
+        unlock.changes.push(StoreWrite::Forget(id.to_owned()));
         Proposal {
             label: "Forget it",
             title: format!("Forget {}", machine.record.name),
