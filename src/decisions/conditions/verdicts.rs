@@ -339,7 +339,7 @@ verdict_codes! {
     /// too few would be left, or one of them goes first. The text names the command that ends the wait.
     GroupDegraded = "group-degraded", Stuck, "waiting for a machine that is down", following();
     /// Another machine is the [first to try](quarantine.md#one-first-trial) a version that this one needs.
-    FirstTrial = "first-trial", Transient, "waiting for the first trial", following();
+    FirstUse = "first-trial", Transient, "waiting for the first trial", following();
     /// lockkeeper cannot tell whether there is a blocker, so it does not begin.
     ProbeUnknown = "probe-unknown", Stuck, "cannot check for blockers";
     /// The server is not a usable lock store, or it refuses this machine. lockkeeper retries after

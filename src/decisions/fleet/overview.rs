@@ -43,8 +43,8 @@ pub struct Fleet {
     #[serde(skip_serializing_if = "Quarantine::is_empty")]
     pub quarantine: Quarantine,
     /// The versions that no machine has confirmed, by the id of the machine that is trying them.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub first_trials: BTreeMap<String, String>,
+    #[serde(rename = "first_trials", skip_serializing_if = "BTreeMap::is_empty")]
+    pub first_uses: BTreeMap<String, String>,
     /// What the hub finds unsafe about its clients' rights, for `rebootctl doctor`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hub_warnings: Vec<HubWarning>,

@@ -6,10 +6,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use lockkeeper_core::lock::{
     author::Author,
     change::{SemaphoreAdminOp, SemaphoreChange},
+    first_use::FirstUses,
     history::LockHistoryEntry,
     overdue::OverdueHolderTracker,
     semaphore::GroupViews,
-    trials::FirstTrials,
 };
 use lockkeeper_fleet::{
     duplicates,
@@ -32,11 +32,14 @@ impl LockStore {
         }
         let fleet = self.read_machines().await?;
         let quarantine = Box::pin(self.read_quarantine()).await?.unwrap_or_default();
-        let (groups, (trials, _)) =
-            (self.view_all_groups().await?, self.read_value::<FirstTrials>().await?);
-        let running = trials.trials.into_iter().filter(|trial| trial.holder(&groups).is_some());
-        let first_trials = running.map(|trial| (trial.node, trial.summary)).collect();
-        Ok(Fleet { groups, quarantine, first_trials, ..fleet })
+        let (groups, (first_uses, _)) =
+            (self.view_all_groups().await?, self.read_value::<FirstUses>().await?);
+        let running = first_uses
+            .first_uses
+            .into_iter()
+            .filter(|first_use| first_use.holder(&groups).is_some());
+        let first_uses = running.map(|first_use| (first_use.node, first_use.summary)).collect();
+        Ok(Fleet { groups, quarantine, first_uses, ..fleet })
     }
 
     /// Like [`Self::read_fleet`], but may leave out all except the machines.

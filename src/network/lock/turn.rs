@@ -1,6 +1,6 @@
 //! Asks the fleet whether a machine may begin its cycle: enough machines of its groups must
 //! [stay in service](lockkeeper_fleet::availability), and no other may have the
-//! [first trial](lockkeeper_core::lock::trials) of its versions. A hub answers this for its clients.
+//! [first use](lockkeeper_core::lock::first_use) of its versions. A hub answers this for its clients.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -10,8 +10,8 @@ use std::{
 use lockkeeper_core::{
     cycle::blocker::CycleBlockerKind,
     lock::{
+        first_use::{FirstUse, FirstUses},
         semaphore::GroupViews,
-        trials::{FirstTrials, Trial},
     },
     packages::version::NamedVersion,
     text,
@@ -54,7 +54,7 @@ impl SharedValue for RollCalls {
     const NAME: &str = "roll-calls";
 }
 
-impl SharedValue for FirstTrials {
+impl SharedValue for FirstUses {
     const NAME: &str = "trials";
 }
 
@@ -69,7 +69,7 @@ impl RollCalls {
 }
 
 impl LockStore {
-    /// Returns why the machine may not begin now. If it may, and holds its slot, its first trial has begun.
+    /// Returns why the machine may not begin now. If it may, and holds its slot, its first use has begun.
     /// A single machine, a third-party server and a hub before 0.4 never object.
     pub async fn apply_for_turn(
         &self,
@@ -107,9 +107,9 @@ impl LockStore {
         is_known: bool,
     ) -> Result<Option<Objection>, LockStoreError> {
         let Application { node, groups, versions, token, .. } = application;
-        let (seen, _) = self.read_value::<FirstTrials>().await?;
-        let trial_groups = seen.trials.iter().map(|trial| &trial.group);
-        let all: BTreeSet<String> = groups.iter().chain(trial_groups).cloned().collect();
+        let (seen, _) = self.read_value::<FirstUses>().await?;
+        let first_use_groups = seen.first_uses.iter().map(|first_use| &first_use.group);
+        let all: BTreeSet<String> = groups.iter().chain(first_use_groups).cloned().collect();
         let views = Box::pin(self.view_groups(&Vec::from_iter(all))).await?;
 
         let attempt = (
@@ -117,18 +117,18 @@ impl LockStore {
             groups.first().map_or("", String::as_str),
             token.as_deref().unwrap_or_default(),
         );
-        // Returns the trial to wait for, or else begins the applicant's.
-        let begin = |trials: &mut FirstTrials| {
-            trials.remove_ended(&seen, &views);
-            trials.begin_or_find_conflict(attempt, versions)
+        // Returns the first use to wait for, or else begins the applicant's.
+        let begin = |first_uses: &mut FirstUses| {
+            first_uses.remove_ended(&seen, &views);
+            first_uses.begin_or_find_conflict(attempt, versions)
         };
         let mut next = seen.clone();
-        // The queue of its own group usually lasts as long as the trial does.
-        let may_queue = |trial: &Trial| {
-            token.is_none() && !application.has_waited && groups.contains(&trial.group)
+        // The queue of its own group usually lasts as long as the first use does.
+        let may_queue = |first_use: &FirstUse| {
+            token.is_none() && !application.has_waited && groups.contains(&first_use.group)
         };
-        if let Some(trial) = begin(&mut next).filter(|trial| !may_queue(trial)) {
-            return Ok(Some(trial_objection(&trial, &views, is_known)));
+        if let Some(first_use) = begin(&mut next).filter(|first_use| !may_queue(first_use)) {
+            return Ok(Some(first_use_objection(&first_use, &views, is_known)));
         }
 
         let applicant = Applicant {
@@ -154,12 +154,12 @@ impl LockStore {
         if token.is_none() || next == seen {
             return Ok(None);
         }
-        let write = |trials: &mut FirstTrials| {
-            begin(trials);
+        let write = |first_uses: &mut FirstUses| {
+            begin(first_uses);
             Ok(())
         };
         let conflict = begin(&mut self.update_value(write).await?);
-        Ok(conflict.map(|trial| trial_objection(&trial, &views, is_known)))
+        Ok(conflict.map(|first_use| first_use_objection(&first_use, &views, is_known)))
     }
 
     async fn call_roll(&self, call: RollCall) -> Result<(), LockStoreError> {
@@ -204,7 +204,7 @@ impl LockStore {
         }
     }
 
-    /// Ends the first trial of those of `versions` that `node` has been trying.
+    /// Ends the first use of those of `versions` that `node` has been trying.
     pub async fn confirm_versions(
         &self,
         node: &str,
@@ -215,27 +215,34 @@ impl LockStore {
                 TurnRequest::Confirm { node: node.to_owned(), versions: versions.to_vec() };
             return hub.ask_hub::<()>(HUB_TURN_URL_PATH, &request).await.map(drop);
         }
-        if self.read_value::<FirstTrials>().await?.0.trials.iter().all(|trial| trial.node != node) {
+        if self
+            .read_value::<FirstUses>()
+            .await?
+            .0
+            .first_uses
+            .iter()
+            .all(|first_use| first_use.node != node)
+        {
             return Ok(());
         }
-        let confirm = |trials: &mut FirstTrials| {
-            trials.confirm(node, versions);
+        let confirm = |first_uses: &mut FirstUses| {
+            first_uses.confirm(node, versions);
             Ok(())
         };
         self.update_value(confirm).await.map(drop)
     }
 }
 
-fn trial_objection(trial: &Trial, views: &GroupViews, is_known: bool) -> Objection {
-    let holder = trial.holder(views);
+fn first_use_objection(first_use: &FirstUse, views: &GroupViews, is_known: bool) -> Objection {
+    let holder = first_use.holder(views);
     let name = holder
         .map_or("another machine".to_owned(), |holder| text::sanitize_to_one_line(&holder.name));
-    let versions = if is_known { &trial.summary } else { "an update" };
+    let versions = if is_known { &first_use.summary } else { "an update" };
     let mut why =
         format!("{name} is the first to try {versions}; this machine waits for the result");
     if holder.is_some_and(|holder| holder.overdue) {
-        let node = text::shell_operand(&trial.node);
+        let node = text::shell_operand(&first_use.node);
         why = format!("{why}, which is overdue. If it is gone for good: `rebootctl unlock {node}`");
     }
-    Objection { kind: CycleBlockerKind::FirstTrial, wait: Wait { why, is_brief: false } }
+    Objection { kind: CycleBlockerKind::FirstUse, wait: Wait { why, is_brief: false } }
 }

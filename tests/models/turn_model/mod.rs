@@ -1,5 +1,5 @@
 //! Model checking of the two rules that come after the slot: a group keeps its majority, and a version has
-//! one first trial. Services and power fail, agents crash, reports stay away, and writes get lost or arrive
+//! one first use. Services and power fail, agents crash, reports stay away, and writes get lost or arrive
 //! late.
 //!
 //! Safety is checked whenever a machine goes down. Progress is checked from every state, with a fair
@@ -40,7 +40,7 @@ const fn majority(
     }
 }
 
-const fn trial(groups: &'static [&'static str], works: bool, faults: u8) -> Scope {
+const fn first_use(groups: &'static [&'static str], works: bool, faults: u8) -> Scope {
     Scope {
         keeps_majority: false,
         version_works: Some(works),
@@ -51,7 +51,7 @@ const fn trial(groups: &'static [&'static str], works: bool, faults: u8) -> Scop
 const PAIR: Scope = majority(&["g"; 2], 2, 1, 2);
 const THREE: Scope = majority(&["g"; 3], 3, 1, 1);
 const FIVE_WITH_TWO_SLOTS: Scope = Scope { reliable: 2, ..majority(&["g"; 5], 2, 2, 1) };
-const BAD_VERSION: Scope = trial(&["g", "h"], false, 2);
+const BAD_VERSION: Scope = first_use(&["g", "h"], false, 2);
 
 /// Lets the machines take one step each, round after round, until they are finished. `known` has the
 /// worlds from which that is known to happen.
@@ -126,12 +126,12 @@ fn a_group_keeps_its_majority_and_never_waits_for_ever() {
 }
 
 #[test]
-fn a_version_has_one_first_trial_and_then_reaches_all() {
+fn a_version_has_one_first_use_and_then_reaches_all() {
     let with_both_rules = Scope { version_works: Some(true), faults: 2, ..PAIR };
     assert_no_violation(&[
         BAD_VERSION,
-        trial(&["g", "g"], true, 1),
-        trial(&["g", "g", "h"], false, 0),
+        first_use(&["g", "g"], true, 1),
+        first_use(&["g", "g", "h"], false, 0),
         with_both_rules,
     ]);
 }
@@ -144,8 +144,8 @@ fn every_mutant_is_detected() {
         (Mutant::ForgetsOtherHolders, FIVE_WITH_TWO_SLOTS, "no majority"),
         (Mutant::FailedMachineWaits, PAIR, "wait for ever"),
         (Mutant::OutageNeverExpires, PAIR, "wait for ever"),
-        (Mutant::EndsUnseenTrials, BAD_VERSION, "a second machine"),
-        (Mutant::SilenceEndsTrial, BAD_VERSION, "a second machine"),
+        (Mutant::EndsUnseenFirstUses, BAD_VERSION, "a second machine"),
+        (Mutant::SilenceEndsFirstUse, BAD_VERSION, "a second machine"),
         (Mutant::ReadsQuarantineFirst, BAD_VERSION, "a second machine"),
     ] {
         let found = search(&Scope { mutant, ..scope });

@@ -1,5 +1,5 @@
 //! The machines of a fleet and their store, one request at a time. The decisions are those of production:
-//! `Member::new`, `check_group` and `FirstTrials`.
+//! `Member::new`, `check_group` and `FirstUses`.
 
 use std::{
     cell::RefCell,
@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_core::{
-    lock::{semaphore::GroupViews, trials::FirstTrials},
+    lock::{first_use::FirstUses, semaphore::GroupViews},
     packages::version::NamedVersion,
 };
 use lockkeeper_fleet::{
@@ -31,8 +31,8 @@ pub enum Mutant {
     ForgetsOtherHolders,
     FailedMachineWaits,
     OutageNeverExpires,
-    EndsUnseenTrials,
-    SilenceEndsTrial,
+    EndsUnseenFirstUses,
+    SilenceEndsFirstUse,
     ReadsQuarantineFirst,
 }
 
@@ -64,10 +64,10 @@ struct Report {
     answered: Machines,
 }
 
-/// A write to the trials, with the readings that it is based on.
+/// A write to the first uses, with the readings that it is based on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct TrialWrite {
-    seen: FirstTrials,
+struct FirstUseWrite {
+    seen: FirstUses,
     holders: Machines,
     token: String,
 }
@@ -80,8 +80,8 @@ enum Phase {
     /// It has its slot, and has not called the roll yet.
     Admitted,
     Asking,
-    Judging(Vec<Report>, FirstTrials),
-    Writing(TrialWrite),
+    Judging(Vec<Report>, FirstUses),
+    Writing(FirstUseWrite),
     ReadingQuarantine,
     Down,
     Releasing {
@@ -98,7 +98,7 @@ struct Machine {
     /// Its last report to the store.
     report: Report,
     /// A write that it has given up on, which may still arrive.
-    late_write: Option<TrialWrite>,
+    late_write: Option<FirstUseWrite>,
     /// The machines that have been out of service, without a slot, ever since its roll call.
     missed: Machines,
 }
@@ -120,7 +120,7 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     machines: Vec<Machine>,
-    trials: FirstTrials,
+    first_uses: FirstUses,
     is_quarantined: bool,
     was_unpacked: bool,
     has_worked: bool,
@@ -154,7 +154,7 @@ impl World {
         };
         Self {
             machines: (0..scope.groups.len()).map(machine).collect(),
-            trials: FirstTrials::default(),
+            first_uses: FirstUses::default(),
             is_quarantined: false,
             was_unpacked: false,
             has_worked: false,
@@ -171,7 +171,7 @@ impl World {
             .sum()
     }
 
-    /// A slot that is held by a machine without power stays taken, and so does its trial.
+    /// A slot that is held by a machine without power stays taken, and so does its first use.
     pub fn has_lost_holder(&self) -> bool {
         self.all_that(|machine| machine.is_off && machine.holds_slot()) != 0
     }
@@ -203,7 +203,7 @@ impl World {
             Action::Recover => (machine.has_failed, machine.is_off) = (false, false),
             Action::LateWrite => {
                 if let Some(write) = machine.late_write.take() {
-                    self.write_trial(scope, index, &write);
+                    self.write_first_use(scope, index, &write);
                 }
             }
             _ if machine.is_off => machine.report.is_silent |= action == Action::Report,
@@ -283,19 +283,21 @@ impl World {
             Phase::Asking => {
                 let own_call =
                     |report: Report| Report { answered: report.answered & (1 << index), ..report };
-                Phase::Judging(reports.into_iter().map(own_call).collect(), self.trials.clone())
+                Phase::Judging(reports.into_iter().map(own_call).collect(), self.first_uses.clone())
             }
             Phase::Judging(reports, seen) => {
                 match self.judge(scope, index, reports, scope.mutant != Mutant::NoRollCall) {
                     Decision::Begin if scope.version_works.is_none() => Phase::ReadingQuarantine,
-                    Decision::Begin => {
-                        Phase::Writing(TrialWrite { seen, holders, token: self.new_token(index) })
-                    }
+                    Decision::Begin => Phase::Writing(FirstUseWrite {
+                        seen,
+                        holders,
+                        token: self.new_token(index),
+                    }),
                     Decision::AskAgain => Phase::Asking,
                     Decision::GiveUp => Phase::Releasing { is_done: false },
                 }
             }
-            Phase::Writing(write) if self.write_trial(scope, index, &write) => {
+            Phase::Writing(write) if self.write_first_use(scope, index, &write) => {
                 Phase::ReadingQuarantine
             }
             Phase::Writing(_) => Phase::Releasing { is_done: false },
@@ -311,7 +313,7 @@ impl World {
                 self.is_quarantined |= scope.version_works == Some(false);
                 self.has_worked |= scope.version_works == Some(true);
                 if self.has_worked {
-                    self.trials.confirm(&index.to_string(), &versions());
+                    self.first_uses.confirm(&index.to_string(), &versions());
                 }
                 Phase::Releasing { is_done: true }
             }
@@ -373,7 +375,7 @@ impl World {
             .with_borrow_mut(|known| *known.entry(question).or_insert_with_key(Question::decide))
     }
 
-    /// Returns a token that no trial of the machine has, in the store or in any reading of it.
+    /// Returns a token that no first use of the machine has, in the store or in any reading of it.
     fn new_token(&self, index: usize) -> String {
         let writes = || {
             self.machines.iter().flat_map(|machine| {
@@ -385,13 +387,15 @@ impl World {
         let judged = self.machines.iter().filter_map(|machine| {
             if let Phase::Judging(_, seen) = &machine.phase { Some(seen) } else { None }
         });
-        let trials = writes()
+        let first_uses = writes()
             .map(|write| &write.seen)
             .chain(judged)
-            .chain([&self.trials])
-            .flat_map(|all| &all.trials);
-        let used: BTreeSet<&String> =
-            trials.map(|trial| &trial.token).chain(writes().map(|write| &write.token)).collect();
+            .chain([&self.first_uses])
+            .flat_map(|all| &all.first_uses);
+        let used: BTreeSet<&String> = first_uses
+            .map(|first_use| &first_use.token)
+            .chain(writes().map(|write| &write.token))
+            .collect();
         (0..=used.len())
             .map(|number| format!("{index}.{number}"))
             .find(|token| !used.contains(token))
@@ -399,20 +403,23 @@ impl World {
     }
 
     /// The compare-and-swap. Returns whether the machine may begin.
-    fn write_trial(
+    fn write_first_use(
         &mut self,
         scope: &Scope,
         index: usize,
-        TrialWrite { seen, holders, token }: &TrialWrite,
+        FirstUseWrite { seen, holders, token }: &FirstUseWrite,
     ) -> bool {
-        let seen =
-            if scope.mutant == Mutant::EndsUnseenTrials { &self.trials.clone() } else { seen };
+        let seen = if scope.mutant == Mutant::EndsUnseenFirstUses {
+            &self.first_uses.clone()
+        } else {
+            seen
+        };
         let silent = self.all_that(|machine| {
-            machine.report.is_silent && scope.mutant == Mutant::SilenceEndsTrial
+            machine.report.is_silent && scope.mutant == Mutant::SilenceEndsFirstUse
         });
-        self.trials.remove_ended(seen, &views(scope, holders & !silent));
+        self.first_uses.remove_ended(seen, &views(scope, holders & !silent));
         let node = index.to_string();
-        self.trials
+        self.first_uses
             .begin_or_find_conflict((&node, scope.groups[index], token), &versions())
             .is_none()
     }

@@ -1,4 +1,4 @@
-//! Tests that etcd and the hub keep a group in service, and give each version one first trial.
+//! Tests that etcd and the hub keep a group in service, and give each version one first use.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -90,18 +90,18 @@ async fn a_pair_keeps_one_machine(store: &LockStore) {
 }
 
 /// The refusal calls the versions `tried`.
-async fn a_version_has_one_first_trial(store: &LockStore, tried: &str) {
+async fn a_version_has_one_first_use(store: &LockStore, tried: &str) {
     let first = take_slot(store, ("first", "g1"), "redis").await;
     let second = take_slot(store, ("second", "g2"), "redis").await;
     let third = take_slot(store, ("third", "g3"), "redis").await;
     assert_eq!(ask(store, &first).await, None);
     let refusal = ask(store, &second).await.unwrap();
-    assert_eq!(refusal.kind, CycleBlockerKind::FirstTrial);
+    assert_eq!(refusal.kind, CycleBlockerKind::FirstUse);
     assert!(refusal.wait.why.contains(&format!("is the first to try {tried};")), "{refusal:?}");
     assert_eq!(ask(store, &take_slot(store, ("other", "g4"), "curl").await).await, None);
 
     store.release_slots(&first.groups, "first", "nonce-first", Duration::ZERO).await.unwrap();
-    assert_eq!(ask(store, &second).await, None, "the trial passes on without a result");
+    assert_eq!(ask(store, &second).await, None, "the first use passes on without a result");
     assert!(ask(store, &third).await.is_some());
 
     store.confirm_versions("second", &second.versions).await.unwrap();
@@ -116,7 +116,7 @@ async fn etcd_and_the_hub_keep_both_rules() {
     // A client without a token does not learn what others install.
     for (store, tried) in [(etcd_store(&cluster.endpoints()), "redis 2"), (hub, "an update")] {
         Box::pin(a_pair_keeps_one_machine(&store)).await;
-        Box::pin(a_version_has_one_first_trial(&store, tried)).await;
+        Box::pin(a_version_has_one_first_use(&store, tried)).await;
     }
 }
 

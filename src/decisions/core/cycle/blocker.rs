@@ -51,7 +51,8 @@ pub enum CycleBlockerKind {
     /// Too few machines of a group would stay in service.
     Group,
     /// Another machine is the first to try a version.
-    FirstTrial,
+    #[serde(rename = "first-trial")]
+    FirstUse,
     /// A required health check cannot be run, so recording would fail after the drain.
     Checks,
 }
@@ -73,7 +74,7 @@ impl CycleBlockerKind {
             Self::ConfigTest => Verdict::new(VerdictCode::ConfigTestFailed, text),
             Self::Kernel => boot_refusal_verdict(text),
             Self::Group => Verdict::new(VerdictCode::GroupDegraded, text),
-            Self::FirstTrial => Verdict::new(VerdictCode::FirstTrial, text),
+            Self::FirstUse => Verdict::new(VerdictCode::FirstUse, text),
             Self::Checks => Verdict::new(VerdictCode::RecordFailed, text),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
@@ -104,7 +105,7 @@ impl CycleBlockerKind {
             Self::Rollback => "whether the update can be rolled back",
             Self::ConfigTest => "whether all services could start again",
             Self::Kernel => "whether the next kernel can boot",
-            Self::Group | Self::FirstTrial => "what the other machines are doing",
+            Self::Group | Self::FirstUse => "what the other machines are doing",
             Self::Checks => "whether the health checks can be run",
             Self::Clock => "whether the clock is synchronised",
             Self::Trial => "whether an image is being tried manually",

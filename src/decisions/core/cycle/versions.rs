@@ -1,4 +1,4 @@
-//! The versions that a cycle tries, for the fleet's [first trials](crate::lock::trials).
+//! The versions that a cycle tries, for the fleet's [first uses](crate::lock::first_use).
 
 use super::{
     deferral,

@@ -3,11 +3,11 @@
 
 pub mod author;
 pub mod change;
+pub mod first_use;
 pub mod halts;
 pub mod history;
 pub mod node_lookup;
 pub mod order;
 pub mod overdue;
 pub mod semaphore;
-pub mod trials;
 pub mod turn;

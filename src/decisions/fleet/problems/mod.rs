@@ -103,9 +103,7 @@ pub fn find_problems(
                     let Some(missing) = out_of_service.iter().find(is_in_group) else { continue };
                     fleet.machines.get_key_value(&missing.id).map(|(id, _)| id.as_str())
                 }
-                Some(VerdictCode::FirstTrial) => {
-                    fleet.first_trials.keys().next().map(String::as_str)
-                }
+                Some(VerdictCode::FirstUse) => fleet.first_uses.keys().next().map(String::as_str),
                 _ => None,
             };
             add_symptom(&mut found, (id, &machine.record.name), symptom, awaited);
@@ -114,7 +112,7 @@ pub fn find_problems(
     // A machine that is alone in its group may have nobody to mark it as overdue.
     let is_missed = |holder: &LockSlotHolder| {
         let silence = fleet.machines.get(&holder.node).and_then(|machine| machine.silent_secs);
-        fleet.first_trials.contains_key(&holder.node)
+        fleet.first_uses.contains_key(&holder.node)
             && holder.expected_secs > 0
             && silence > Some(holder.expected_secs)
     };
@@ -181,7 +179,7 @@ fn add_overdue_holder<'a>(
         .machines
         .get(&holder.node)
         .map(|machine| machine.record.text.after("; last status: "));
-    let trial = fleet.first_trials.get(&holder.node).map(|versions| {
+    let first_use = fleet.first_uses.get(&holder.node).map(|versions| {
         format!("; it is the first to try {versions}, so all machines that need any of that wait")
     });
     let held = if fleet.is_standalone {
@@ -189,7 +187,7 @@ fn add_overdue_holder<'a>(
     } else {
         format!("has held its slot in {} for longer than expected", groups.join(" and "))
     };
-    let text = Reason::from(held).and(trial.unwrap_or_default()).and(last.unwrap_or_default());
+    let text = Reason::from(held).and(first_use.unwrap_or_default()).and(last.unwrap_or_default());
     let symptom = symptom(ProblemKind::NotBack, Severity::Critical, Some(holder.since), text);
     add_symptom(found, (&holder.node, &holder.name), symptom, None).group = groups.first().copied();
 }

@@ -8,7 +8,7 @@ use lockkeeper_core::{
         versions::versions_to_try,
     },
     health::Evidence,
-    lock::trials::MAX_VERSIONS_IN_TRIAL,
+    lock::first_use::MAX_VERSIONS_IN_FIRST_USE,
     packages::version::NamedVersion,
 };
 use lockkeeper_fleet::outage::Outage;
@@ -28,7 +28,7 @@ const TIME_TO_ANSWER: Duration = Duration::from_secs(25);
 pub(super) fn build_application(context: &EffectContext, state: &State) -> Application {
     let job = state.phase.job();
     let mut versions = job.map(|job| versions_to_try(state, job)).unwrap_or_default();
-    versions.truncate(MAX_VERSIONS_IN_TRIAL);
+    versions.truncate(MAX_VERSIONS_IN_FIRST_USE);
     let last_wait = state.hold_off.as_ref().and_then(|delay| delay.why.known_code());
     Application {
         node: context.node.clone(),
@@ -37,7 +37,7 @@ pub(super) fn build_application(context: &EffectContext, state: &State) -> Appli
         is_out_of_service: job.is_some_and(|job| job.recovers_from.is_some()),
         versions,
         token: None,
-        has_waited: matches!(last_wait, Some(VerdictCode::GroupDegraded | VerdictCode::FirstTrial)),
+        has_waited: matches!(last_wait, Some(VerdictCode::GroupDegraded | VerdictCode::FirstUse)),
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn review_last_wait(context: &EffectContext, application: &Appl
     }
 }
 
-/// Waits for the answers to a roll call, if one is needed. Without a blocker, the first trial has begun.
+/// Waits for the answers to a roll call, if one is needed. Without a blocker, the first use has begun.
 pub(super) async fn ask_holding_slot(
     context: &EffectContext,
     mut application: Application,
@@ -92,9 +92,9 @@ pub(super) async fn ask_holding_slot(
     }
 }
 
-/// After a failure, the next machine only has another first trial.
+/// After a failure, the next machine only has another first use.
 pub(super) async fn confirm_versions(context: &EffectContext, mut versions: Vec<NamedVersion>) {
-    versions.truncate(MAX_VERSIONS_IN_TRIAL);
+    versions.truncate(MAX_VERSIONS_IN_FIRST_USE);
     if !versions.is_empty()
         && let Ok(Err(error)) = timeout(
             STORE_TIMEOUT,

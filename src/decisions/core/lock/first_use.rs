@@ -1,7 +1,7 @@
-//! First trials: while one machine tries versions that no machine has confirmed, the others that need any
-//! of them wait, in all groups.
+//! First uses: while one machine tries versions that no machine has confirmed, the others that need any
+//! of them wait, in all groups. The manual calls this a first trial.
 //!
-//! A trial lasts as long as its machine holds the slot, so nothing has to end it. If it has failed, the
+//! A first use lasts as long as its machine holds the slot, so nothing has to end it. If it has failed, the
 //! quarantine is written before that.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -13,24 +13,25 @@ use super::semaphore::{GroupViews, LockSlotHolder};
 use crate::{digest::encode_hex, packages::version::NamedVersion, text};
 
 /// With these limits, the stored value stays below etcd's limit for a request.
-const MAX_TRIALS: usize = 20;
-pub const MAX_VERSIONS_IN_TRIAL: usize = 3000;
-/// A version that is forgotten only gets another first trial.
+const MAX_FIRST_USES: usize = 20;
+pub const MAX_VERSIONS_IN_FIRST_USE: usize = 3000;
+/// A version that is forgotten only gets another first use.
 const MAX_CONFIRMED: usize = 6000;
 
 /// Versions are stored as short digests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FirstTrials {
+pub struct FirstUses {
     schema: u32,
-    /// Also has trials whose machine no longer holds its slot.
-    pub trials: Vec<Trial>,
+    /// Also has first uses whose machine no longer holds its slot.
+    #[serde(rename = "trials")]
+    pub first_uses: Vec<FirstUse>,
     /// Oldest first.
     confirmed: VecDeque<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Trial {
+pub struct FirstUse {
     pub node: String,
     /// A group in which it holds a slot.
     pub group: String,
@@ -47,44 +48,45 @@ fn digest_of(version: &NamedVersion) -> String {
     encode_hex(&Sha256::digest(format!("{name} {}", version.version))[..6])
 }
 
-impl Trial {
-    /// Returns the slot that keeps the trial going.
+impl FirstUse {
+    /// Returns the slot that keeps the first use going.
     #[must_use]
     pub fn holder<'a>(&self, views: &'a GroupViews) -> Option<&'a LockSlotHolder> {
         views.get(&self.group)?.slots.holder(&self.node).filter(|holder| !holder.is_manual())
     }
 }
 
-impl FirstTrials {
-    /// Returns the trial of another machine that this `attempt` (node, group and token) has to wait for. If there
+impl FirstUses {
+    /// Returns the first use of another machine that this `attempt` (node, group and token) has to wait for. If there
     /// is none, begins one with the unconfirmed `versions`, in place of the node's earlier one.
     pub fn begin_or_find_conflict(
         &mut self,
         attempt: (&str, &str, &str),
         versions: &[NamedVersion],
-    ) -> Option<Trial> {
-        let ((node, ..), wanted) = (attempt, self.needed_trial(attempt, versions));
+    ) -> Option<FirstUse> {
+        let ((node, ..), wanted) = (attempt, self.needed_first_use(attempt, versions));
         let conflict = wanted.as_ref().and_then(|wanted| self.find_conflict(wanted)).cloned();
         if conflict.is_none() {
-            self.trials.retain(|old| old.node != node);
-            self.trials.extend(wanted);
+            self.first_uses.retain(|old| old.node != node);
+            self.first_uses.extend(wanted);
         }
         conflict
     }
 
-    /// Returns the trial that `node` would begin with `versions`, or `None` if all are confirmed.
-    fn needed_trial(
+    /// Returns the first use that `node` would begin with `versions`, or `None` if all are confirmed.
+    fn needed_first_use(
         &self,
         (node, group, token): (&str, &str, &str),
         versions: &[NamedVersion],
-    ) -> Option<Trial> {
+    ) -> Option<FirstUse> {
         let confirmed: BTreeSet<&String> = self.confirmed.iter().collect();
         let all = versions.iter().map(|version| (digest_of(version), version));
-        let new = all.filter(|(digest, _)| !confirmed.contains(digest)).take(MAX_VERSIONS_IN_TRIAL);
+        let new =
+            all.filter(|(digest, _)| !confirmed.contains(digest)).take(MAX_VERSIONS_IN_FIRST_USE);
         let (versions, names): (BTreeSet<String>, Vec<String>) =
             new.map(|(digest, version)| (digest, version.to_string())).unzip();
         let summary = text::abbreviated_list(names.iter().map(String::as_str), 3);
-        (!versions.is_empty()).then(|| Trial {
+        (!versions.is_empty()).then(|| FirstUse {
             node: node.to_owned(),
             group: group.to_owned(),
             token: token.to_owned(),
@@ -93,28 +95,30 @@ impl FirstTrials {
         })
     }
 
-    /// Returns the trial of another machine that `wanted` has to wait for.
-    fn find_conflict(&self, wanted: &Trial) -> Option<&Trial> {
-        let others = || self.trials.iter().filter(|trial| trial.node != wanted.node);
+    /// Returns the first use of another machine that `wanted` has to wait for.
+    fn find_conflict(&self, wanted: &FirstUse) -> Option<&FirstUse> {
+        let others = || self.first_uses.iter().filter(|first_use| first_use.node != wanted.node);
         others()
-            .find(|trial| !trial.versions.is_disjoint(&wanted.versions))
-            .or_else(|| others().nth(MAX_TRIALS - 1))
+            .find(|first_use| !first_use.versions.is_disjoint(&wanted.versions))
+            .or_else(|| others().nth(MAX_FIRST_USES - 1))
     }
 
-    /// Removes the trials that have ended. `views` must have been read after `seen`, which is an earlier
-    /// reading of this value: a trial that has begun since may be missing in them.
+    /// Removes the first uses that have ended. `views` must have been read after `seen`, which is an earlier
+    /// reading of this value: a first use that has begun since may be missing in them.
     pub fn remove_ended(&mut self, seen: &Self, views: &GroupViews) {
-        self.trials.retain(|trial| trial.holder(views).is_some() || !seen.trials.contains(trial));
+        self.first_uses.retain(|first_use| {
+            first_use.holder(views).is_some() || !seen.first_uses.contains(first_use)
+        });
     }
 
     /// Notes that `versions` work on `node`, as far as it has been trying them.
     pub fn confirm(&mut self, node: &str, versions: &[NamedVersion]) {
-        for trial in self.trials.iter_mut().filter(|trial| trial.node == node) {
+        for first_use in self.first_uses.iter_mut().filter(|first_use| first_use.node == node) {
             self.confirmed.extend(
-                versions.iter().filter_map(|version| trial.versions.take(&digest_of(version))),
+                versions.iter().filter_map(|version| first_use.versions.take(&digest_of(version))),
             );
         }
-        self.trials.retain(|trial| !trial.versions.is_empty());
+        self.first_uses.retain(|first_use| !first_use.versions.is_empty());
         self.confirmed.drain(..self.confirmed.len().saturating_sub(MAX_CONFIRMED));
     }
 }
