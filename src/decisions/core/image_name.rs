@@ -210,7 +210,8 @@ mod tests {
             ("[2001:db8::1]/repo", "[2001:db8::1]", "repo"),
             ("[2001:db8::1]:5000/repo:tag", "[2001:db8::1]:5000", "repo"),
         ] {
-            let found = TaggedImageReference::parse(reference).map(|own| own.registry_and_path());
+            let found =
+                TaggedImageReference::parse(reference).map(|tagged| tagged.registry_and_path());
             assert_eq!(found, Some((registry, path.to_owned())), "{reference}");
         }
         let invalid = ":justtag Uppercase:tag test:5000/Uppercase/a aa/asdf$$^/aa -docker docker/-a docker./a \

@@ -137,8 +137,8 @@ pub fn add_incident_findings(
                 problem.machines.iter().partition(|one| Some(one.id) == own);
             let verdict =
                 problem.verdict.or(problem.subject.is_some().then_some(VerdictCode::Quarantined));
-            let text = |own: &Reason| {
-                if problem.text.is_empty() { own.clone() } else { problem.text.clone() }
+            let text = |fallback: &Reason| {
+                if problem.text.is_empty() { fallback.clone() } else { problem.text.clone() }
             };
             if let (Some(verdict), [mine]) = (verdict, &mine[..]) {
                 added.push(told(verdict_finding(verdict, &text(&mine.text), mine.since)));

@@ -63,7 +63,7 @@ impl Member {
             .find(|outage| outage.counts(own_now));
         availability.outage = match machine.silent_secs {
             Some(secs) if secs >= OUTAGE_LIMIT.unsigned_abs().as_secs() => return None,
-            Some(_) if own.as_ref().is_none_or(|own| own.kind != OutageKind::LateFailure) => {
+            Some(_) if own.as_ref().is_none_or(|outage| outage.kind != OutageKind::LateFailure) => {
                 Some(outage(OutageKind::Silent, "it does not report", None))
             }
             _ => own,
@@ -149,9 +149,9 @@ pub fn check_group(
     members: &[Member],
     applicant: Applicant<'_>,
 ) -> Result<(), Wait> {
-    let in_group = members
-        .iter()
-        .filter(|member| member.id != applicant.id && member.groups.iter().any(|own| own == group));
+    let in_group = members.iter().filter(|member| {
+        member.id != applicant.id && member.groups.iter().any(|name| name == group)
+    });
     let others: Vec<&Member> =
         in_group.filter(|member| slots.holder(&member.id).is_none()).collect();
     let holders = || slots.holders.iter().filter(|holder| holder.node != applicant.id);

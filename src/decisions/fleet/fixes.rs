@@ -274,8 +274,9 @@ impl FixDocuments {
         let part =
             report.documents.inventory_part_of(name).and_then(|id| self.inventories.get(&id));
         let Some(part) = part else { return FixStatus::Unknown };
-        let versions =
-            inventory_versions(part).filter(|(own, _)| *own == name).map(|(_, version)| version);
+        let versions = inventory_versions(part)
+            .filter(|(package, _)| *package == name)
+            .map(|(_, version)| version);
         let Some(version) = versions.min_by(|a, b| compare_deb_versions(a, b)) else {
             return FixStatus::Fixed;
         };

@@ -75,7 +75,7 @@ impl OrderProgress {
         for (id, machine) in &fleet.machines {
             // An agent that publishes no groups may be in this one.
             let is_member = |group| {
-                machine.report().is_none() || machine.groups().iter().any(|own| own == group)
+                machine.report().is_none() || machine.groups().iter().any(|name| name == group)
             };
             let is_expected_back =
                 holders.get(id.as_str()).is_some_and(|(holder, _)| !holder.overdue);

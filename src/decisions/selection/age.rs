@@ -104,7 +104,8 @@ impl VersionAges {
         };
         let offered: Vec<YoungVersion> = offered.map(young).collect();
         self.retain(|key, version| {
-            is_incomplete || offered.iter().any(|own| own.package == key && own.version == version)
+            is_incomplete
+                || offered.iter().any(|offer| offer.package == key && offer.version == version)
         });
         self.observe(&offered, now);
     }

@@ -63,8 +63,8 @@ impl CanaryVerifiedVersions {
         let mut others = self.take_unordered();
         self.update_from_installed(installed, healthy, is_newer);
         if let Some(running) = running {
-            let entry = |own: NamedVersion| {
-                (ChangeItem::new(&own.name, "", "").key(&own.version), own.version)
+            let entry = |named: NamedVersion| {
+                (ChangeItem::new(&named.name, "", "").key(&named.version), named.version)
             };
             others = running
                 .into_iter()

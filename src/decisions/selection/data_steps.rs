@@ -148,11 +148,15 @@ impl Product {
 
     /// Returns no numbers if `contents` do not name the product's version.
     fn version_in(&self, contents: &[NamedVersion]) -> Vec<u64> {
-        let by_variable =
-            self.variables.iter().find_map(|name| contents.iter().find(|own| own.name == *name));
-        let found = by_variable.or_else(|| contents.iter().find(|own| self.includes(&own.name)));
+        let by_variable = self
+            .variables
+            .iter()
+            .find_map(|name| contents.iter().find(|content| content.name == *name));
+        let found =
+            by_variable.or_else(|| contents.iter().find(|content| self.includes(&content.name)));
         // A variable may hold the address of the source.
-        let last_part = found.and_then(|own| own.version.rsplit('/').next()).unwrap_or_default();
+        let last_part =
+            found.and_then(|content| content.version.rsplit('/').next()).unwrap_or_default();
         leading_numbers(last_part.trim_start_matches(|letter: char| !letter.is_ascii_digit()))
     }
 
@@ -333,8 +337,8 @@ mod tests {
     #[test]
     fn images_and_snaps_are_known_by_what_they_contain() {
         let waits = |known: &DataPackages, versions: [&str; 2]| {
-            let contents = versions.map(|own| {
-                own.split_once('=')
+            let contents = versions.map(|text| {
+                text.split_once('=')
                     .map(|(name, version)| NamedVersion::new(name, version))
                     .into_iter()
                     .collect()

@@ -140,7 +140,7 @@ impl DeniedUpdates {
             upgrades: self
                 .upgrades
                 .union(&self.current_releases)
-                .filter(|own| *own == name)
+                .filter(|release| *release == name)
                 .cloned()
                 .collect(),
             packages: named.chain(rolled_back).cloned().collect(),
@@ -183,7 +183,8 @@ impl DeniedUpdates {
     #[must_use]
     pub fn find_lifted_kernels(&self, lifted: &[QuarantineEntry]) -> DenialsToLift {
         let versions = lifted.iter().flat_map(|entry| &entry.versions);
-        let names = versions.flat_map(|own| own.packages.iter().chain([&own.named.name]));
+        let names =
+            versions.flat_map(|version| version.packages.iter().chain([&version.named.name]));
         let kernels: BTreeSet<&str> =
             names.map(String::as_str).filter_map(kernel_release_from_package_name).collect();
         let mut packages = self.packages.clone();

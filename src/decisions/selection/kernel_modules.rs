@@ -21,18 +21,18 @@ pub fn find_missing_modules<'a>(
     let newest = kernels
         .max_by(|a, b| compare_deb_versions(a, b))
         .filter(|newest| compare_deb_versions(newest, running).is_gt())?;
-    let is_missing = |own: &KernelPart<'_>| {
+    let is_missing = |part: &KernelPart<'_>| {
         !all()
             .filter_map(KernelPart::parse)
-            .any(|new| new.release == newest && new.is_same_family(*own))
+            .any(|new| new.release == newest && new.is_same_family(*part))
     };
     let own = installed
         .iter()
         .filter_map(|name| KernelPart::parse(name))
-        .filter(|own| own.release == running && own.has_optional_modules());
+        .filter(|part| part.release == running && part.has_optional_modules());
     Some((
         newest,
-        own.filter(is_missing).map(|own| format!("linux-{}-{newest}", own.part)).collect(),
+        own.filter(is_missing).map(|part| format!("linux-{}-{newest}", part.part)).collect(),
     ))
 }
 

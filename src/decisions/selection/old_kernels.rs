@@ -10,7 +10,7 @@ use lockkeeper_core::packages::kernel_name::KernelPart;
 pub fn removable_kernel_packages(unneeded: &[String], kept: &[String]) -> Vec<String> {
     let is_removable = |name: &&String| {
         KernelPart::parse(name)
-            .is_some_and(|own| !kept.iter().any(|kept| is_same_kernel(own.release, kept)))
+            .is_some_and(|kernel| !kept.iter().any(|kept| is_same_kernel(kernel.release, kept)))
     };
     unneeded.iter().filter(is_removable).cloned().collect()
 }

@@ -57,7 +57,9 @@ impl ChangeRules {
             .or_else(|| age?.keep_back_reason(&item.key(&version), &version, item.security))
             .or_else(by_canary)
             .or_else(|| {
-                item.spellings().iter().find_map(|own| self.quarantine.keep_back_reason(own))
+                item.spellings()
+                    .iter()
+                    .find_map(|spelling| self.quarantine.keep_back_reason(spelling))
             })
             .or_else(|| {
                 step.and_then(|(step, admitted)| self.data_steps.keep_back_reason(step, admitted))
@@ -69,7 +71,8 @@ impl ChangeRules {
     #[must_use]
     pub fn admit(&self, offer: Offer) -> Admission {
         let was_installed = |item: &&ChangeItem| {
-            self.installed.get(&offer.name).and_then(|own| own.get(&item.name)) == Some(&item.new)
+            self.installed.get(&offer.name).and_then(|versions| versions.get(&item.name))
+                == Some(&item.new)
         };
         let undone: Vec<ChangeItem> = offer
             .items

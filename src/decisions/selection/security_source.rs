@@ -20,14 +20,14 @@ impl PackageSelectionRules {
         support: &str,
         today: Date,
     ) -> Option<String> {
-        let archives: Vec<_> = configured.iter().map(|own| own.release.clone()).collect();
+        let archives: Vec<_> = configured.iter().map(|archive| archive.release.clone()).collect();
         let allowed: Vec<_> =
-            archives.iter().filter(|own| self.allows_archive(own)).cloned().collect();
+            archives.iter().filter(|archive| self.allows_archive(archive)).cloned().collect();
         // A mirror may have a name of its own.
-        let is_own_mirror = |own: &AptArchiveIdentity| {
-            !own.origin.starts_with("Debian")
-                && !own.origin.starts_with("Ubuntu")
-                && [&own.label, &own.suite, &own.codename]
+        let is_own_mirror = |archive: &AptArchiveIdentity| {
+            !archive.origin.starts_with("Debian")
+                && !archive.origin.starts_with("Ubuntu")
+                && [&archive.label, &archive.suite, &archive.codename]
                     .iter()
                     .any(|name| name.to_lowercase().contains("security"))
         };
@@ -38,33 +38,36 @@ impl PackageSelectionRules {
             return None;
         }
         let release = if system.base.is_empty() { &system.codename } else { &system.base };
-        let column =
-            if allowed.iter().any(|own| own.origin == "UbuntuESM") { "eol-esm" } else { "eol-lts" };
+        let column = if allowed.iter().any(|archive| archive.origin == "UbuntuESM") {
+            "eol-esm"
+        } else {
+            "eol-lts"
+        };
         if let Some(end) = end_of_support(support, release, column).filter(|end| *end < today) {
             return Some(format!(
                 "{release} has had no security fixes since {end}: upgrade to a newer release"
             ));
         }
         // apt takes nothing from an archive below that of the installed version.
-        let is_main = |own: &&ConfiguredArchive| {
-            own.release.codename == *release && !own.release.suite.contains('-')
+        let is_main = |archive: &&ConfiguredArchive| {
+            archive.release.codename == *release && !archive.release.suite.contains('-')
         };
         let needed = configured
             .iter()
             .filter(is_main)
-            .map(|own| own.priority)
+            .map(|archive| archive.priority)
             .min()
             .unwrap_or(0)
             .max(INSTALLED_PRIORITY);
         let preferred = configured
             .iter()
-            .filter(|own| own.priority >= needed && self.allows_archive(&own.release));
+            .filter(|archive| archive.priority >= needed && self.allows_archive(&archive.release));
         let suites = [release, "stable"].map(|name| format!("{name}-security/"));
         let is_broken = broken.iter().any(|url| suites.iter().any(|suite| url.contains(suite)));
         let remedy = if is_broken
-            || self
-                .has_security_archive(&preferred.map(|own| own.release.clone()).collect::<Vec<_>>())
-        {
+            || self.has_security_archive(
+                &preferred.map(|archive| archive.release.clone()).collect::<Vec<_>>(),
+            ) {
             return None;
         } else if self.has_security_archive(&allowed) {
             "it is pinned too low; see `apt-cache policy`"
@@ -88,7 +91,7 @@ fn end_of_support(table: &str, release: &str, column: &str) -> Option<Date> {
     let mut rows = table.lines().map(|line| line.split(',').collect::<Vec<_>>());
     let headings = rows.next()?;
     let cell = |row: &[&str], name: &str| {
-        Some((*row.get(headings.iter().position(|own| *own == name)?)?).to_owned())
+        Some((*row.get(headings.iter().position(|heading| *heading == name)?)?).to_owned())
     };
     let row = rows.find(|row| cell(row, "series").as_deref() == Some(release))?;
     [column, "eol"].into_iter().find_map(|name| cell(&row, name)?.parse().ok())

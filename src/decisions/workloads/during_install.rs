@@ -75,9 +75,10 @@ impl WorkloadRecord {
         });
         self.containers = kept;
         let ended: Vec<RecordedContainer> = ended;
-        let ended =
-            ended.into_iter().map(|own| StoppedContainer { engine: own.engine, name: own.name });
-        self.stopped.extend(ended.filter(|own| now.stopped.contains(own)));
+        let ended = ended
+            .into_iter()
+            .map(|container| StoppedContainer { engine: container.engine, name: container.name });
+        self.stopped.extend(ended.filter(|container| now.stopped.contains(container)));
         Self { refreshed: true, ..self }
     }
 
@@ -89,14 +90,16 @@ impl WorkloadRecord {
         before: &Self,
         snapshot: &PostInstallSnapshot,
     ) -> Self {
-        self.containers.retain(|own| {
-            let stopped =
-                |was: &StoppedContainer| (was.engine, &was.name) == (own.engine, &own.name);
+        self.containers.retain(|container| {
+            let stopped = |was: &StoppedContainer| {
+                (was.engine, &was.name) == (container.engine, &container.name)
+            };
             let engine_restarted_at =
-                snapshot.engine_start_times.get(&own.engine).filter(|at| **at > before.taken);
+                snapshot.engine_start_times.get(&container.engine).filter(|at| **at > before.taken);
             // Docker's service becomes active only after Docker has started its containers.
-            let by_engine =
-                engine_restarted_at.zip(own.started).is_some_and(|(engine, own)| own <= *engine);
+            let by_engine = engine_restarted_at
+                .zip(container.started)
+                .is_some_and(|(engine, started)| started <= *engine);
             !(by_engine && before.stopped.iter().any(stopped))
         });
         self

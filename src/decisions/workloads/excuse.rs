@@ -18,7 +18,8 @@ impl WorkloadRecord {
         self.units.retain(|unit| unit.name != name);
         self.containers.retain(|container| container.to_string() != name);
         self.baseline.retain(|fact| {
-            !fact.is_exempted_by(|own| own == name) && fact.owning_workload() != Some(name)
+            !fact.is_exempted_by(|exempted| exempted == name)
+                && fact.owning_workload() != Some(name)
         });
         for known in [&mut self.failing, &mut self.checks] {
             if !known.iter().any(|known| known == name) {
@@ -54,8 +55,9 @@ pub fn find_missing_by_user_input<'a>(
     typed: &str,
 ) -> Result<Vec<&'a str>, WorkloadNotMissingError> {
     let is_match = |name: &&String| {
-        let local_name = name.split_once(": ").map_or(name.as_str(), |(_, own)| own);
-        let container = local_name.strip_prefix("container ").and_then(|own| own.rsplit_once(" ("));
+        let local_name = name.split_once(": ").map_or(name.as_str(), |(_, unprefixed)| unprefixed);
+        let container =
+            local_name.strip_prefix("container ").and_then(|rest| rest.rsplit_once(" ("));
         typed == name.as_str()
             || typed == local_name
             || local_name.strip_suffix(".service") == Some(typed)

@@ -22,7 +22,8 @@ pub fn find_unnamed_container_replacements(
     let mut others = record.newly_created(running);
     others.retain(|other| is_generated_container_name(&other.name));
     let mut found = BTreeMap::new();
-    for recorded in record.containers.iter().filter(|own| is_unnamed_container_down(own, observed))
+    for recorded in
+        record.containers.iter().filter(|container| is_unnamed_container_down(container, observed))
     {
         let same = |other: &&Container| {
             (other.engine, &other.image, &other.command)
@@ -74,10 +75,10 @@ mod tests {
         old: &[Container],
         new: &[Container],
     ) -> Vec<String> {
-        let stopped = |own: &Container| Container {
+        let stopped = |container: &Container| Container {
             running: false,
             status: "exited".to_owned(),
-            ..own.clone()
+            ..container.clone()
         };
         let containers = containers_by_name(&old.iter().map(stopped).collect::<Vec<_>>());
         let followed = find_unnamed_container_replacements(record, &containers, new);

@@ -139,9 +139,11 @@ fn compose_service_dependencies(
 ) -> Vec<ContainerDependency> {
     let same = |other: &RecordedContainer| {
         other.engine == container.engine
-            && other.compose.as_ref().zip(container.compose.as_ref()).is_some_and(|(other, own)| {
-                other.project == own.project && other.service == dependency.service
-            })
+            && other.compose.as_ref().zip(container.compose.as_ref()).is_some_and(
+                |(other, labels)| {
+                    other.project == labels.project && other.service == dependency.service
+                },
+            )
     };
     let found = containers.iter().enumerate().filter(|(_, other)| same(other));
     found.map(|(on, _)| ContainerDependency { index: on, condition: dependency.until }).collect()

@@ -369,7 +369,9 @@ impl WorkloadRecord {
         engine: ContainerEngine,
         name: &str,
     ) -> Option<&RecordedContainer> {
-        self.containers.iter().find(|own| own.engine == engine && own.name == name)
+        self.containers
+            .iter()
+            .find(|container| container.engine == engine && container.name == name)
     }
 }
 

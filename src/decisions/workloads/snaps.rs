@@ -215,8 +215,8 @@ mod tests {
                 crate::container_images::admit_all,
             )
             .into_iter();
-            all.map(|own| {
-                own.kept_back.first().map_or("ready", |(_, why)| why.code.as_str()).to_owned()
+            all.map(|admission| {
+                admission.kept_back.first().map_or("ready", |(_, why)| why.code.as_str()).to_owned()
             })
             .collect()
         };

@@ -20,11 +20,9 @@ pub fn find_container_successors(
 ) -> BTreeMap<ContainerKey, String> {
     let mut new = record.newly_created(running);
     let mut found = BTreeMap::new();
-    for recorded in record
-        .containers
-        .iter()
-        .filter(|own| own.unit.is_none() && !is_generated_container_name(&own.name))
-    {
+    for recorded in record.containers.iter().filter(|container| {
+        container.unit.is_none() && !is_generated_container_name(&container.name)
+    }) {
         let key = recorded.key();
         let now = observed.get(&key);
         if now.is_some_and(|now| now.running || now.restarting) {
@@ -48,8 +46,8 @@ pub fn find_container_successors(
 fn is_same_compose_service(recorded: &RecordedContainer, other: &Container) -> bool {
     let same = recorded.compose.as_ref().zip(other.compose.as_ref());
     recorded.engine == other.engine
-        && same.is_some_and(|(own, other)| {
-            (&own.project, &own.service) == (&other.project, &other.service)
+        && same.is_some_and(|(labels, other)| {
+            (&labels.project, &labels.service) == (&other.project, &other.service)
         })
 }
 

@@ -174,7 +174,7 @@ mod tests {
             dependencies: ["perl".to_owned()].into(),
         };
         let names = |versions: Vec<NamedVersion>| {
-            versions.into_iter().map(|own| own.name).collect::<Vec<_>>().join(" ")
+            versions.into_iter().map(|version| version.name).collect::<Vec<_>>().join(" ")
         };
         // The update, what is missing and its error; the direct suspects, the dependencies, and whether db is changed.
         for (update, missing, error, expected) in [

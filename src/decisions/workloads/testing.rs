@@ -39,7 +39,10 @@ pub fn units_by_name(units: &[SystemdUnit]) -> Units {
 }
 
 pub fn containers_by_name(containers: &[Container]) -> ContainerMap {
-    containers.iter().map(|own| ((own.engine, own.name.clone()), own.clone())).collect()
+    containers
+        .iter()
+        .map(|container| ((container.engine, container.name.clone()), container.clone()))
+        .collect()
 }
 
 pub fn record_of(units: &[SystemdUnit], containers: &[Container]) -> WorkloadRecord {

@@ -316,9 +316,9 @@ impl ObservedWorkloads {
         let units = record.units.iter().filter(|unit| unit.restore == RestoreMode::Required);
         let units = units.filter_map(|unit| self.units.get(&unit.name));
         let units = units.filter(|unit| unit.active == "active").map(|unit| unit.name.clone());
-        let is_running = |own: &&RecordedContainer| {
-            own.restore == RestoreMode::Required
-                && self.container_state(own) == WorkloadState::Healthy
+        let is_running = |recorded: &&RecordedContainer| {
+            recorded.restore == RestoreMode::Required
+                && self.container_state(recorded) == WorkloadState::Healthy
         };
         units.chain(record.containers.iter().filter(is_running).map(ToString::to_string)).collect()
     }

@@ -104,9 +104,12 @@ impl ChangeItem {
     /// Returns the old and the new version as commands print them.
     #[must_use]
     pub fn shown_versions(&self) -> [Option<String>; 2] {
-        [(&self.old, &self.old_digest), (&self.new, &self.new_digest)].map(|(own, digest)| {
-            let shown =
-                if is_sha256(own) { short_image_id(digest.as_ref().unwrap_or(own)) } else { own };
+        [(&self.old, &self.old_digest), (&self.new, &self.new_digest)].map(|(version, digest)| {
+            let shown = if is_sha256(version) {
+                short_image_id(digest.as_ref().unwrap_or(version))
+            } else {
+                version
+            };
             (!shown.is_empty()).then(|| shown.to_owned())
         })
     }
@@ -164,13 +167,13 @@ impl Change {
             word.trim_end_matches(".service").trim_end_matches(".container").to_owned()
         };
         let workloads = self.items.iter().flat_map(|item| &item.restarts);
-        let words = workloads.chain([&self.name]).flat_map(|own| own.split([' ', ',']));
+        let words = workloads.chain([&self.name]).flat_map(|text| text.split([' ', ',']));
         let items = self.items.iter().map(|item| &*item.name);
         !name.is_empty()
             && words
                 .chain(items)
                 .chain([&*self.name, self.id.as_str(), self.id.short()])
-                .any(|own| short(own) == short(name))
+                .any(|word| short(word) == short(name))
     }
 
     /// Returns the reason for a cycle that installs only this change.
@@ -182,7 +185,7 @@ impl Change {
     /// Returns the item that the `workload` runs.
     #[must_use]
     pub fn item_restarting(&self, workload: &str) -> Option<&ChangeItem> {
-        self.items.iter().find(|item| item.restarts.iter().any(|own| own == workload))
+        self.items.iter().find(|item| item.restarts.iter().any(|restarted| restarted == workload))
     }
 
     /// Returns the items that have a new version.

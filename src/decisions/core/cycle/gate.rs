@@ -279,7 +279,8 @@ pub(crate) fn blocks_other_group(state: &State, node: &str) -> bool {
         let halted = views().filter(|view| view.slots.halt.is_some());
         halted.flat_map(|view| &view.queue).any(|ticket| ticket.node == id)
     };
-    let mut behind = views().flat_map(|view| view.queue.iter().skip_while(|own| own.node != node));
+    let mut behind =
+        views().flat_map(|view| view.queue.iter().skip_while(|ticket| ticket.node != node));
     is_halted(node) && behind.any(|ticket| !is_halted(&ticket.node))
 }
 

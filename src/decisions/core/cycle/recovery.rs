@@ -85,7 +85,8 @@ impl Recovery {
 
 fn is_newer_version_staged(state: &State, policy: &Policy, failed: &Job) -> bool {
     let entry = failed.blame.as_ref().and_then(|blame| state.quarantine.entry(&blame.entry));
-    let mut suspects = entry.iter().flat_map(|entry| &entry.versions).flat_map(|own| &own.packages);
+    let mut suspects =
+        entry.iter().flat_map(|entry| &entry.versions).flat_map(|version| &version.packages);
     let is_staged = |name: &String| {
         state.staged.iter().flat_map(|staged| &staged.plan.packages).any(|new| new.name == *name)
     };

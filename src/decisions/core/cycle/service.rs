@@ -74,8 +74,10 @@ pub struct OpenLateFailure {
 impl OpenLateFailure {
     /// Returns the entries that have yet to be added to the fleet's quarantine.
     pub fn entries_to_quarantine(&self) -> impl Iterator<Item = &QuarantineEntry> {
-        let blamed = self.failure.with_others().filter(|own| !own.is_edited);
-        blamed.map(|own| &own.entry).filter(move |entry| !self.quarantined.contains(&entry.id))
+        let blamed = self.failure.with_others().filter(|failure| !failure.is_edited);
+        blamed
+            .map(|failure| &failure.entry)
+            .filter(move |entry| !self.quarantined.contains(&entry.id))
     }
 }
 
@@ -115,8 +117,10 @@ Some(change) => format!("`rebootctl rollback {}` returns to the previous version
 None => "other packages wait until it runs again; `rebootctl rollback` returns to the previous versions".to_owned(),
 };
         let text = self.entry.reason.after("since the last update, ").and(format!("; {next}"));
-        let text =
-            self.others.iter().fold(text, |all, own| all.and("; also, ").and(&own.entry.reason));
+        let text = self
+            .others
+            .iter()
+            .fold(text, |all, failure| all.and("; also, ").and(&failure.entry.reason));
         Verdict::new(VerdictCode::FailedLater, text).with_start_time(self.since)
     }
 }

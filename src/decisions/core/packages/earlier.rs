@@ -10,12 +10,16 @@ pub fn plans_to_roll_back<'a>(
     is_blamed: impl Fn(&Plan) -> bool,
 ) -> Vec<&'a Plan> {
     let names = |plan: &'a Plan| {
-        plan.packages.iter().map(|own| &own.name).chain(plan.removes.iter().map(|own| &own.name))
+        plan.packages
+            .iter()
+            .map(|package| &package.name)
+            .chain(plan.removes.iter().map(|package| &package.name))
     };
     let mut chosen: Vec<&Plan> = Vec::new();
     for &plan in plans.iter().rev() {
-        let overlaps =
-            |older: &&'a Plan| names(older).any(|name| names(plan).any(|own| own == name));
+        let overlaps = |older: &&'a Plan| {
+            names(older).any(|name| names(plan).any(|newer_name| newer_name == name))
+        };
         if is_blamed(plan) || chosen.iter().any(overlaps) {
             chosen.insert(0, plan);
         }
@@ -45,7 +49,7 @@ mod tests {
             });
             chosen
                 .iter()
-                .filter_map(|plan| plans.iter().position(|own| own == *plan))
+                .filter_map(|plan| plans.iter().position(|candidate| candidate == *plan))
                 .collect::<Vec<_>>()
         };
         assert_eq!(choose(&plans, 4), [1, 2, 4]);

@@ -89,8 +89,11 @@ impl<'a> KernelPart<'a> {
     /// Returns whether both are the same part, apart from a driver's series.
     #[must_use]
     pub fn is_same_family(self, other: Self) -> bool {
-        let family = |own: Self| {
-            own.part.split('-').take_while(|word| !word.starts_with(|c: char| c.is_ascii_digit()))
+        let family = |kernel: Self| {
+            kernel
+                .part
+                .split('-')
+                .take_while(|word| !word.starts_with(|c: char| c.is_ascii_digit()))
         };
         family(self).eq(family(other))
     }

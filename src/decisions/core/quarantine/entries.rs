@@ -158,7 +158,9 @@ impl QuarantineEntry {
     pub fn with_image_ids<'a>(mut self, changes: impl IntoIterator<Item = &'a Change>) -> Self {
         for item in changes.into_iter().flat_map(|change| &change.items) {
             let [digest, id] = item.spellings();
-            let has = |wanted: &NamedVersion| self.versions.iter().any(|own| own.named == *wanted);
+            let has = |wanted: &NamedVersion| {
+                self.versions.iter().any(|version| version.named == *wanted)
+            };
             if id.is_digest() && has(&digest) && !has(&id) {
                 self.versions.push(QuarantinedVersion {
                     id_of: Some(digest.version),
@@ -257,8 +259,8 @@ fn shown(versions: &[QuarantinedVersion]) -> impl Iterator<Item = &NamedVersion>
     let is_listed = |digest: &String| versions.iter().any(|other| other.named.version == *digest);
     versions
         .iter()
-        .filter(move |own| !own.id_of.as_ref().is_some_and(is_listed))
-        .map(|own| &own.named)
+        .filter(move |version| !version.id_of.as_ref().is_some_and(is_listed))
+        .map(|version| &version.named)
 }
 
 pub(super) fn list_versions(versions: &[QuarantinedVersion]) -> String {

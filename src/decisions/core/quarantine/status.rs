@@ -64,10 +64,10 @@ impl Quarantine {
     ) -> BTreeSet<String> {
         let is_superseded = |bad: &QuarantinedVersion| {
             let versions = installed.iter().flat_map(|package| [&package.source, &package.binary]);
-            let mut own = versions.filter(|own| own.name == bad.named.name).peekable();
+            let mut own = versions.filter(|version| version.name == bad.named.name).peekable();
             match own.peek() {
                 _ if bad.named.is_digest() => false,
-                Some(_) => own.any(|own| is_newer(&own.version, &bad.named.version)),
+                Some(_) => own.any(|version| is_newer(&version.version, &bad.named.version)),
                 None => !bad.packages.is_empty(),
             }
         };
@@ -79,7 +79,7 @@ impl Quarantine {
     #[must_use]
     pub fn installed_entries(&self, installed: &[InstalledPackage]) -> BTreeSet<String> {
         let is_installed =
-            |bad: &QuarantinedVersion| installed.iter().any(|own| own.source == bad.named);
+            |bad: &QuarantinedVersion| installed.iter().any(|package| package.source == bad.named);
         let found = self.entries.iter().filter(|entry| entry.versions.iter().all(is_installed));
         found.map(|entry| entry.id.clone()).collect()
     }

@@ -148,7 +148,7 @@ fn entry_is_superseded_by_a_newer_version_or_if_its_package_is_not_installed() {
         // No update has shown that this is the name of a package.
         (("ngnix", "2"), installed("redis", "7"), false),
     ] {
-        let ended = with(&[entry]).superseded_entries(&packages, |own, bad| own > bad);
+        let ended = with(&[entry]).superseded_entries(&packages, |version, bad| version > bad);
         assert_eq!(!ended.is_empty(), expected, "{entry:?} with {packages:?}");
     }
 }

@@ -87,7 +87,7 @@ fn find_failures<'a>(fleet: &'a Fleet, problems: &[Problem<'a>]) -> Vec<Failure<
             (other.node == entry.node && entry.plan.is_some() && other.plan == entry.plan)
                 || entry
                     .shown_versions()
-                    .any(|own| other.shown_versions().any(|theirs| own == theirs))
+                    .any(|version| other.shown_versions().any(|theirs| version == theirs))
         };
         let culprit = Culprit { name: &entry.by, record: by_id(node), is_failing: false };
         join(culprit, &|failure| failure.entries.iter().any(&is_same), Some(entry), None);
@@ -174,7 +174,11 @@ impl Culprit<'_> {
     /// Returns why it is out of service, which may be more than its halt or entry says.
     fn own_reason(&self) -> Option<Reason> {
         let (_, machine) = self.record.filter(|_| self.is_failing)?;
-        let outage = machine.report()?.availability.as_ref().and_then(|own| own.outage.as_ref());
+        let outage = machine
+            .report()?
+            .availability
+            .as_ref()
+            .and_then(|availability| availability.outage.as_ref());
         match (machine.find_verdict(VerdictCode::FailedLater), outage) {
             (Some(_), Some(outage)) if outage.kind == OutageKind::LateFailure => {
                 Some(Reason::from_stored_line(&outage.why))
@@ -290,9 +294,9 @@ impl<'a> Failure<'a> {
             .map(|one| one.name)
             .collect();
         let obstacles = first.halted_groups(fleet);
-        let ends_own_halt = first
-            .record
-            .is_some_and(|(_, machine)| machine.recovery().is_some_and(|own| own.ends_own_halt));
+        let ends_own_halt = first.record.is_some_and(|(_, machine)| {
+            machine.recovery().is_some_and(|recovery| recovery.ends_own_halt)
+        });
         let ends_halt = obstacles.is_empty() && (halted_groups.is_empty() || ends_own_halt);
         let run = |advice, command: &str| NextStep::run(fleet, &names, advice, command);
         let step = match first.way_out() {

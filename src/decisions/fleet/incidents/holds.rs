@@ -76,8 +76,10 @@ pub(super) fn tell_deliberate_holds(fleet: &Fleet) -> impl Iterator<Item = Incid
         let (halt, groups) = (all[0].1, all.iter().map(|(group, _)| *group).collect::<Vec<_>>());
         // A store that has lost data waits for every machine, also for one that only its backup still has.
         let is_after_loss = matches!(halt.by, Author::Hub | Author::Agents);
-        let silent =
-            fleet.machines.iter().find(|(_, own)| is_after_loss && own.silent_secs.is_some());
+        let silent = fleet
+            .machines
+            .iter()
+            .find(|(_, machine)| is_after_loss && machine.silent_secs.is_some());
         let step = match (silent, halt.expires) {
             (Some((id, own)), _) => NextStep::past_missing_machine(fleet, id, &own.record.name),
             _ if halt.by == Author::Hub => NextStep::run(

@@ -90,7 +90,7 @@ impl<'a> Incident<'a> {
     /// Returns whether it affects the machine `id`, or halts one of its `groups`.
     #[must_use]
     pub fn concerns(&self, id: &str, groups: &[String]) -> bool {
-        self.machines().any(|own| own == id)
+        self.machines().any(|machine| machine == id)
             || groups.iter().any(|group| self.halted_groups.contains(&group.as_str()))
     }
 

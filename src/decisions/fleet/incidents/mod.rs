@@ -34,7 +34,8 @@ pub fn find_incidents(
 
     // The last report of a silent machine may be out of date. So its silence is the cause, and all else follows.
     let rank = |problem: &Problem<'_>, machine: &AffectedMachine<'_>| {
-        let is_silent = fleet.machines.get(machine.id).is_some_and(|own| own.silent_secs.is_some());
+        let is_silent =
+            fleet.machines.get(machine.id).is_some_and(|known| known.silent_secs.is_some());
         match problem.kind {
             ProblemKind::NotReporting => 0,
             _ if problem.condition().may_follow => {
@@ -168,7 +169,7 @@ impl<'a> Incident<'a> {
             let step_of = |text: &Reason| {
                 NextStep::for_condition(fleet, problem.condition(), &[], text).command
             };
-            let same = reasons.iter().filter(|(_, own)| step_of(own) == step_of(&text));
+            let same = reasons.iter().filter(|(_, reason)| step_of(reason) == step_of(&text));
             let names: Vec<_> = same.flat_map(|(names, _)| names).map(|(_, name)| *name).collect();
             NextStep::for_condition(fleet, problem.condition(), &names, &text)
         };

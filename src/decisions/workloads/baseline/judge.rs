@@ -189,7 +189,7 @@ impl BaselineComparison<'_> {
                 .any(|fact| matches!(fact, BaselineFact::Socket { path, .. } if path == new))
         };
         // Many services share /run itself.
-        let own = directory(path).filter(|own| own != "/run")?;
+        let own = directory(path).filter(|parent| parent != "/run")?;
         let mut now = self.now.sockets.iter().flatten();
         now.find(|new| {
             directory(new).as_ref() == Some(&own) && is_lasting_socket_path(new) && !is_known(new)

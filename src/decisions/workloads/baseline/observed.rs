@@ -193,7 +193,7 @@ impl NetworkState {
     /// Returns whether `address` belongs to another machine.
     #[must_use]
     pub fn is_remote(&self, address: IpAddr) -> bool {
-        !address.is_loopback() && self.addresses.iter().all(|own| own.address != address)
+        !address.is_loopback() && self.addresses.iter().all(|local| local.address != address)
     }
 
     /// Returns the witnesses that answered.

@@ -104,8 +104,8 @@ pub fn select_baseline_facts(
     let families: BTreeSet<_> = network.routes.iter().map(|route| route.family).collect();
     facts.extend(families.into_iter().map(|family| BaselineFact::DefaultRoute { family }));
     let addresses =
-        network.addresses.iter().filter(|own| is_static_address(own, network, settings));
-    facts.extend(addresses.map(|own| BaselineFact::Address { address: own.address }));
+        network.addresses.iter().filter(|address| is_static_address(address, network, settings));
+    facts.extend(addresses.map(|address| BaselineFact::Address { address: address.address }));
     // Without a remote server that knows the name, a failure could not be told from an outage.
     let name = network
         .names

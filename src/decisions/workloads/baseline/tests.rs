@@ -238,7 +238,8 @@ fn a_unit_has_a_successor_only_if_it_has_gone_and_another_has_all_its_ports() {
         let mut now = sample_server_measurements();
         let mut record = workload_record_with_baseline(&now, &[]);
         record.baseline.clear();
-        let ports: BTreeSet<_> = now.network.listeners.iter().map(|own| own.port).collect();
+        let ports: BTreeSet<_> =
+            now.network.listeners.iter().map(|listener| listener.port).collect();
         for port in ports {
             record.baseline.push(BaselineFact::Port {
                 port,
@@ -249,7 +250,7 @@ fn a_unit_has_a_successor_only_if_it_has_gone_and_another_has_all_its_ports() {
             });
         }
         now.network.listeners.truncate(if takes_all { usize::MAX } else { 1 });
-        now.network.listeners.iter_mut().for_each(|own| holder.clone_into(&mut own.unit));
+        now.network.listeners.iter_mut().for_each(|listener| holder.clone_into(&mut listener.unit));
         let comparison =
             BaselineComparison { record: &record, now: &now, running: &BTreeSet::new() };
         let unit = crate::unit::SystemdUnit {

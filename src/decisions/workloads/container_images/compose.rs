@@ -122,7 +122,8 @@ impl ProjectCheck {
         &'a self,
         containers: &'a [Container],
     ) -> impl Iterator<Item = &'a String> {
-        let one_shot = self.services.iter().filter(|(_, own)| own.role == ServiceRole::OneShot);
+        let one_shot =
+            self.services.iter().filter(|(_, service)| service.role == ServiceRole::OneShot);
         one_shot
             .map(|(name, _)| name)
             .filter(|name| containers_of(containers, name).next().is_none())
@@ -135,18 +136,18 @@ impl ProjectCheck {
         let separator = if style == ComposeStyle::Current { '-' } else { '_' };
         let origin = containers
             .iter()
-            .find(|own| own.is_started())
-            .and_then(|own| own.compose_origin.clone());
+            .find(|container| container.is_started())
+            .and_then(|container| container.compose_origin.clone());
         let placeholder = |name: &String| {
             let (service, stem) = (&self.services[name], format!("{project}{separator}{name}"));
             let image = service.image.clone().unwrap_or_else(|| stem.clone());
-            let sharer = containers.iter().find(|own| own.image == image);
+            let sharer = containers.iter().find(|container| container.image == image);
             Container {
                 name: service
                     .container_name
                     .clone()
                     .unwrap_or_else(|| format!("{stem}{separator}1")),
-                image_id: sharer.map(|own| own.image_id.clone()).unwrap_or_default(),
+                image_id: sharer.map(|container| container.image_id.clone()).unwrap_or_default(),
                 image,
                 compose: Some(ComposeLabels::new(&project, name, None)),
                 compose_origin: origin.clone(),
@@ -188,14 +189,15 @@ impl ComposeProject {
         project.omits_dependencies = needs
             .any(|need| check.services.contains_key(need) && !project.started.contains_key(need));
         let first = containers.iter().find(|container| container.is_started());
-        let Some((labels, origin)) =
-            first.and_then(|own| own.compose.as_ref().zip(own.compose_origin.as_ref()))
-        else {
+        let Some((labels, origin)) = first.and_then(|container| {
+            container.compose.as_ref().zip(container.compose_origin.as_ref())
+        }) else {
             return project;
         };
         let has_names_with = |separator: char| {
-            let start =
-                |own| format!("{}{separator}{}{separator}", labels.project, service_of(own));
+            let start = |container| {
+                format!("{}{separator}{}{separator}", labels.project, service_of(container))
+            };
             containers.iter().any(|container| container.name.starts_with(&start(container)))
         };
         if origin.is_compose_1 {
@@ -336,8 +338,8 @@ pub(super) mod tests {
             [containers[0].pull_rule, containers[5].pull_rule],
             [PullRule::Always, PullRule::Never]
         );
-        let describe = |own: &ComposeProject| {
-            format!("{:?} {:?} {}", own.started, own.stopped, own.omits_dependencies)
+        let describe = |project: &ComposeProject| {
+            format!("{:?} {:?} {}", project.started, project.stopped, project.omits_dependencies)
         };
         let project = ComposeProject::new(&containers, &check);
         assert_eq!(describe(&project), r#"{"migrate": 1, "seed": 1, "web": 2} {"db": 1} false"#);

@@ -71,7 +71,7 @@ fn read_service(service: &Value) -> ServiceModel {
     let is_latest = image
         .as_deref()
         .and_then(TaggedImageReference::parse)
-        .is_some_and(|own| own.tag == "latest");
+        .is_some_and(|reference| reference.tag == "latest");
     let pull_rule = match service["pull_policy"].as_str() {
         _ if image.is_none() => PullRule::Never,
         Some("never" | "build") => PullRule::Never,
@@ -156,13 +156,14 @@ impl RoleFacts<'_> {
 
     /// A profile is active if one of its services runs, and all of them were created.
     fn is_in_active_profile(&self, service: &str) -> bool {
-        let was_created = |own: &String| {
-            containers_of(self.containers, own).next().is_some()
-                || self.last_role(own) == Some(ServiceRole::OneShot)
+        let was_created = |name: &String| {
+            containers_of(self.containers, name).next().is_some()
+                || self.last_role(name) == Some(ServiceRole::OneShot)
         };
         self.profiles.iter().filter(|(_, all)| all.contains(service)).any(|(profile, all)| {
             profile.is_empty()
-                || (all.iter().any(|own| self.runs(own)) && all.iter().all(was_created))
+                || (all.iter().any(|profile_service| self.runs(profile_service))
+                    && all.iter().all(was_created))
         })
     }
 

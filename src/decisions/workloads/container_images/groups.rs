@@ -116,12 +116,13 @@ pub fn group_containers(containers: &[Container], facts: &MachineFacts<'_>) -> V
             ContainerOwner::Nobody => alone.push((GroupKind::Standalone, vec![container.clone()])),
         }
     }
-    let units =
-        of_units.into_iter().map(|own| (GroupKind::Units(units_in_order(&own, facts)), own));
-    let projects = projects.into_iter().map(|(name, own)| (GroupKind::Project(name), own));
-    let group = |(kind, own): (GroupKind, Vec<Container>)| {
-        let engine = own.iter().find(|container| container.is_started())?.engine;
-        let group = ContainerGroup { engine, kind, containers: own, obstacle: None };
+    let units = of_units
+        .into_iter()
+        .map(|members| (GroupKind::Units(units_in_order(&members, facts)), members));
+    let projects = projects.into_iter().map(|(name, members)| (GroupKind::Project(name), members));
+    let group = |(kind, members): (GroupKind, Vec<Container>)| {
+        let engine = members.iter().find(|container| container.is_started())?.engine;
+        let group = ContainerGroup { engine, kind, containers: members, obstacle: None };
         Some(ContainerGroup { obstacle: group.find_obstacle(containers, facts), ..group })
     };
     units.chain(projects).chain(alone).filter_map(group).collect()
@@ -129,8 +130,10 @@ pub fn group_containers(containers: &[Container], facts: &MachineFacts<'_>) -> V
 
 /// Returns the units of `containers`, dependencies first.
 fn units_in_order(containers: &[Container], facts: &MachineFacts<'_>) -> Vec<String> {
-    let is_member = |own: &&RecordedContainer| {
-        containers.iter().any(|member| member.engine == own.engine && member.name == own.name)
+    let is_member = |recorded: &&RecordedContainer| {
+        containers
+            .iter()
+            .any(|member| member.engine == recorded.engine && member.name == recorded.name)
     };
     let recorded: Vec<_> = facts.record.containers.iter().filter(is_member).cloned().collect();
     let needs = ContainerStartOrder::from_containers(&recorded).dependencies;
@@ -174,38 +177,43 @@ impl ContainerGroup {
     }
 
     pub fn users_of(&self, reference: &str) -> impl Iterator<Item = &Container> {
-        self.containers.iter().filter(move |own| is_same_image_reference(&own.image, reference))
+        self.containers
+            .iter()
+            .filter(move |container| is_same_image_reference(&container.image, reference))
     }
 
     /// Returns the container whose label or definition keeps `reference` from being updated in its project.
     pub(super) fn keeper_of(&self, reference: &str) -> Option<&Container> {
         let is_project = matches!(self.kind, GroupKind::Project(_));
-        self.users_of(reference).find(|own| is_project && own.keeps_image())
+        self.users_of(reference).find(|container| is_project && container.keeps_image())
     }
 
     fn find_obstacle(&self, all: &[Container], facts: &MachineFacts<'_>) -> Option<Obstacle> {
         let mut started = self.containers.iter().filter(|container| container.is_started());
         let of_owner = match &self.kind {
             GroupKind::Units(_) => {
-                started.clone().find_map(|own| find_obstacle_in_unit(own, facts))
+                started.clone().find_map(|container| find_obstacle_in_unit(container, facts))
             }
             GroupKind::Project(name) => self.find_obstacle_in_project(name, facts),
             GroupKind::Standalone => find_obstacle_of_standalone(&self.containers[0]),
         };
         // A mistyped label may have been meant to protect the data.
-        let mut warnings = started.clone().flat_map(|own| &own.restore_policy.warnings);
+        let mut warnings = started.clone().flat_map(|container| &container.restore_policy.warnings);
         let follows_tags = matches!(self.kind, GroupKind::Units(_));
         let mistyped = warnings.next().map(|why| Obstacle {
             follows_tags,
             ..Obstacle::new(format!("correct a label first: {why}"))
         });
-        let of_container = started.find_map(|own| self.find_obstacle_in_container(own, all, facts));
+        let of_container =
+            started.find_map(|container| self.find_obstacle_in_container(container, all, facts));
         // No advice is needed for a container that the administrator wants left alone.
         let is_left_alone = of_container.as_ref().is_some_and(|obstacle| obstacle.is_intended);
         mistyped
-            .or(of_owner
-                .map(|own| Obstacle { is_intended: own.is_intended || is_left_alone, ..own }))
-            .or(of_container.map(|own| Obstacle { follows_tags, ..own }))
+            .or(of_owner.map(|obstacle| Obstacle {
+                is_intended: obstacle.is_intended || is_left_alone,
+                ..obstacle
+            }))
+            .or(of_container.map(|obstacle| Obstacle { follows_tags, ..obstacle }))
     }
 
     fn find_obstacle_in_project(&self, name: &str, facts: &MachineFacts<'_>) -> Option<Obstacle> {
@@ -214,7 +222,8 @@ impl ContainerGroup {
             return Some(Obstacle::new(why));
         }
         let started = self.containers.iter().filter(|container| container.is_started());
-        let mut sources = started.filter_map(|own| Some(&own.compose_origin.as_ref()?.source));
+        let mut sources =
+            started.filter_map(|container| Some(&container.compose_origin.as_ref()?.source));
         let source = sources.next()?;
         if let Some(unit) = find_foreground_compose_unit(facts.services, name, source) {
             let why =
@@ -240,8 +249,9 @@ impl ContainerGroup {
             let needs = other.compose.as_ref().zip(container.compose.as_ref());
             matches!(self.kind, GroupKind::Project(_))
                 && self.containers.contains(other)
-                && needs.is_some_and(|(other, own)| {
-                    other.unlabelled || other.depends_on.iter().any(|on| on.service == own.service)
+                && needs.is_some_and(|(other, labels)| {
+                    other.unlabelled
+                        || other.depends_on.iter().any(|on| on.service == labels.service)
                 })
         };
         let sharer = all.iter().find(|other| {
@@ -258,7 +268,7 @@ impl ContainerGroup {
             && !matches!(self.kind, GroupKind::Project(_))
         {
             Some(Obstacle::intended(describe_kept_image(container)))
-        } else if recorded.is_some_and(|own| own.restore == RestoreMode::No) {
+        } else if recorded.is_some_and(|recorded| recorded.restore == RestoreMode::No) {
             Some(Obstacle::intended(format!("the health of {name} is not checked (restore=no)")))
         } else if (recorded.is_none() || container.health == ContainerHealth::Unhealthy)
             && !facts.mending.contains(&container.workload_name())

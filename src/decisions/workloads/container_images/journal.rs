@@ -184,7 +184,10 @@ impl ContainerUpdateJournal {
     /// Returns whether two ids stand for one image. With containerd's store, the id also changes when only
     /// another platform's image does.
     pub(super) fn is_same_image(&self, id: &str, other: &str) -> bool {
-        id == other || self.manifest_of(id).is_some_and(|own| Some(own) == self.manifest_of(other))
+        id == other
+            || self
+                .manifest_of(id)
+                .is_some_and(|manifest| Some(manifest) == self.manifest_of(other))
     }
 
     /// Returns the most recent pull of `reference`.

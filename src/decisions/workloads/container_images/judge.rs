@@ -72,8 +72,10 @@ impl StartedUpdate {
         now: Timestamp,
     ) -> UpdateHealth {
         let mut health = UpdateHealth { failures: Vec::new(), is_healthy: true };
-        for expected in
-            self.containers.iter().filter(|own| !(own.is_unproven && self.is_going_back()))
+        for expected in self
+            .containers
+            .iter()
+            .filter(|container| !(container.is_unproven && self.is_going_back()))
         {
             let name = expected.name.clone();
             let Some(container) = observed.iter().find(|container| container.name == name) else {
@@ -111,7 +113,11 @@ impl StartedUpdate {
         let has_failed = |container: &&ExpectedContainer| {
             failures.iter().any(|failure| failure.is_cause && failure.name == container.name)
         };
-        let images = self.containers.iter().filter(has_failed).filter_map(|own| self.image_of(own));
+        let images = self
+            .containers
+            .iter()
+            .filter(has_failed)
+            .filter_map(|container| self.image_of(container));
         let named: BTreeSet<NamedVersion> = images.map(ChangeItem::suspect).collect();
         if named.is_empty() { self.update.suspects() } else { named.into_iter().collect() }
     }
@@ -188,7 +194,7 @@ mod tests {
         let suspects = started().suspects(&failures).into_iter().map(|image| image.name).collect();
         (
             is_healthy,
-            failures.iter().map(|own| format!("{} {}", own.name, own.text)).collect(),
+            failures.iter().map(|failure| format!("{} {}", failure.name, failure.text)).collect(),
             suspects,
         )
     }

@@ -89,7 +89,7 @@ fn refuse_shared_image(
     item: ChangeItem,
 ) -> Option<(ChangeItem, KeepBackReason)> {
     let keeper = describe_kept_image(group.keeper_of(&item.name)?);
-    let other = &group.users_of(&item.name).find(|own| !own.keeps_image())?.name;
+    let other = &group.users_of(&item.name).find(|container| !container.keeps_image())?.name;
     let text =
         format!("{keeper}, and {other} has the same one: label both, or give them different tags");
     Some((item, KeepBackReason::new(KeepBackCode::Refused, text)))
@@ -100,12 +100,12 @@ impl PlanFacts<'_> {
         let items =
             group.references().into_iter().filter_map(|reference| self.offer(&group, reference));
         let (kept, items): (Vec<_>, _) =
-            items.partition(|own| group.keeper_of(&own.item.name).is_some());
+            items.partition(|offered| group.keeper_of(&offered.item.name).is_some());
         let mut admission =
             (self.admit)(Offer { kind: ChangeKind::ContainerImages, name: group.name(), items });
-        admission
-            .kept_back
-            .extend(kept.into_iter().filter_map(|own| refuse_shared_image(&group, own.item)));
+        admission.kept_back.extend(
+            kept.into_iter().filter_map(|offered| refuse_shared_image(&group, offered.item)),
+        );
         if let Some(why) = self.find_delay(&group, &admission) {
             admission.refuse(&why);
         }
@@ -128,9 +128,10 @@ impl PlanFacts<'_> {
             .find(|container| !self.journal.is_same_image(&container.image_id, new))?
             .image_id;
         let started = users.iter().filter(|container| container.is_started());
-        let names =
-            |own: &&Container| [Some(own.workload_name()), self.machine.unit_of(own).cloned()];
-        let converts = users.iter().find(|own| own.restore_policy.converts_data);
+        let names = |container: &&Container| {
+            [Some(container.workload_name()), self.machine.unit_of(container).cloned()]
+        };
+        let converts = users.iter().find(|container| container.restore_policy.converts_data);
         Some(OfferedItem {
             item: ChangeItem {
                 restarts: started.flat_map(names).flatten().collect(),
@@ -194,8 +195,9 @@ impl PlanFacts<'_> {
                 return Some(Obstacle::new(why));
             }
         }
-        let is_updated =
-            |name: &&str| self.references.get(*name).is_some_and(|own| own.excluded.is_none());
+        let is_updated = |name: &&str| {
+            self.references.get(*name).is_some_and(|reference| reference.excluded.is_none())
+        };
         let mut own = group
             .references()
             .into_iter()
@@ -210,7 +212,8 @@ impl PlanFacts<'_> {
             return Some(Obstacle::new(why));
         }
         // Units that run containers are groups themselves, or use the other engine.
-        let units = self.machine.record.containers.iter().filter_map(|own| own.unit.as_deref());
+        let units =
+            self.machine.record.containers.iter().filter_map(|container| container.unit.as_deref());
         let units: Vec<&str> = units.collect();
         let user = admission.items().find_map(|image| {
             find_unverified_service_using_image(
@@ -303,7 +306,7 @@ impl GroupPlan {
 
     fn moves_any_of(&self, others: &[ChangeItem]) -> bool {
         let mut own = self.ready().into_iter().flat_map(|change| &change.items);
-        own.any(|own| others.iter().any(|other| is_same_image_reference(&own.name, &other.name)))
+        own.any(|item| others.iter().any(|other| is_same_image_reference(&item.name, &other.name)))
     }
 
     /// Returns the update of units among `plans` that has to be installed before this one.
@@ -333,7 +336,7 @@ impl GroupPlan {
         let outdated = self
             .group
             .users_of(reference)
-            .filter(|own| !journal.is_same_image(&own.image_id, newest));
+            .filter(|container| !journal.is_same_image(&container.image_id, newest));
         let describe = |container: &Container| OutdatedContainer {
             name: container.name.clone(),
             owner: machine.owner_of(container),

@@ -122,7 +122,8 @@ impl ImagePullReport {
             let ImagePullOutcome::Newer { id, containers, .. } = pull else { return true };
             let is_ready =
                 ready.iter().flat_map(|update| &update.items).any(|image| image.new == *id);
-            containers.retain(|own| is_ready || own.decision != RecreateDecision::NextCycle);
+            containers
+                .retain(|container| is_ready || container.decision != RecreateDecision::NextCycle);
             !containers.is_empty()
         });
     }

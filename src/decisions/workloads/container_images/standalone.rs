@@ -117,8 +117,9 @@ pub fn creation_request(inspected: &Value, image: &Value) -> Value {
     config.retain(|key, value| !is_unset(value) || key == "StopTimeout");
     keep_anonymous_volumes(inspected, &mut host);
     let networks = fields(&inspected["NetworkSettings"]["Networks"]);
-    let endpoints: Map<_, _> =
-        networks.map(|(name, own)| (name.clone(), endpoint_settings(own, short_id))).collect();
+    let endpoints: Map<_, _> = networks
+        .map(|(name, endpoint)| (name.clone(), endpoint_settings(endpoint, short_id)))
+        .collect();
     config.insert("HostConfig".to_owned(), host);
     config.insert("NetworkingConfig".to_owned(), json!({"EndpointsConfig": endpoints}));
     config.into()
@@ -132,8 +133,9 @@ fn keep_anonymous_volumes(inspected: &Value, host: &mut Value) {
         else {
             continue;
         };
-        let is_there =
-            |target: Option<&str>| target.is_some_and(|own| own.trim_end_matches('/') == path);
+        let is_there = |target: Option<&str>| {
+            target.is_some_and(|target| target.trim_end_matches('/') == path)
+        };
         let mut mounts = host.get_mut("Mounts").and_then(Value::as_array_mut).into_iter().flatten();
         if let Some(mount) = mounts.find(|mount| is_there(mount["Target"].as_str())) {
             mount["Source"] = name.into();
@@ -175,13 +177,14 @@ fn endpoint_settings(endpoint: &Value, short_id: &str) -> Value {
 pub fn find_lost_setting(request: &Value, created: &Value) -> Option<String> {
     fields(request).find_map(|(key, wanted)| match key.as_str() {
         "HostConfig" => fields(wanted)
-            .find(|(name, own)| !includes(&created[key][name], own))
+            .find(|(name, value)| !includes(&created[key][name], value))
             .map(|(name, _)| name.clone()),
         "NetworkingConfig" => {
             let found = &created["NetworkSettings"]["Networks"];
             let mut networks = fields(&wanted["EndpointsConfig"]);
-            let lost = networks
-                .find(|(name, own)| found.get(name).is_none_or(|found| !includes(found, own)));
+            let lost = networks.find(|(name, endpoint)| {
+                found.get(name).is_none_or(|found| !includes(found, endpoint))
+            });
             lost.map(|(name, _)| format!("network {name}"))
         }
         _ => (*wanted != json!([""]) && !includes(&created["Config"][key], wanted))
@@ -192,8 +195,10 @@ pub fn find_lost_setting(request: &Value, created: &Value) -> Option<String> {
 /// Returns whether `found` has everything that `wanted` sets.
 fn includes(found: &Value, wanted: &Value) -> bool {
     match wanted {
-        Value::Object(all) => all.iter().all(|(name, own)| includes(&found[name], own)),
-        Value::Array(all) => all.iter().all(|own| items(found).any(|item| includes(item, own))),
+        Value::Object(all) => all.iter().all(|(name, value)| includes(&found[name], value)),
+        Value::Array(all) => {
+            all.iter().all(|element| items(found).any(|item| includes(item, element)))
+        }
         _ => found == wanted || is_unset(wanted),
     }
 }
