@@ -67,16 +67,21 @@ impl LocalAccounts {
 
     #[must_use]
     pub fn with_uid(&self, uid: u32) -> Option<&LocalAccount> {
-        self.accounts.iter().map(|(_, account)| account).find(|own| own.credentials.uid == uid)
+        self.accounts
+            .iter()
+            .map(|(_, account)| account)
+            .find(|account| account.credentials.uid == uid)
     }
 
     /// Returns the members of a group, or `None` if the group or one of them is not local.
     pub(crate) fn in_group(&self, gid: u32) -> Option<Vec<&LocalAccount>> {
         let mut rows = self.group_file.lines().map(|line| line.split(':').collect::<Vec<_>>());
-        let row = rows.find(|row| row.get(2).is_some_and(|own| own.parse() == Ok(gid)))?;
-        let named = |name: &str| Some(&self.accounts.iter().find(|(own, _)| own == name)?.1);
+        let row = rows.find(|row| row.get(2).is_some_and(|field| field.parse() == Ok(gid)))?;
+        let named = |name: &str| {
+            Some(&self.accounts.iter().find(|(account_name, _)| account_name == name)?.1)
+        };
         let listed = row.get(3)?.split(',').filter(|name| !name.is_empty()).map(named);
-        let primary = self.accounts.iter().filter(|(_, own)| own.credentials.gid == gid);
+        let primary = self.accounts.iter().filter(|(_, account)| account.credentials.gid == gid);
         listed.chain(primary.map(|(_, account)| Some(account))).collect()
     }
 }
@@ -198,8 +203,9 @@ mod tests {
         let passwd = "a:x:1:1::/home/a:/bin/sh\nb:x:2:2::/home/b:/bin/sh\n";
         let accounts =
             LocalAccounts::parse(passwd, "a:x:1:b\nb:x:2:\nops:x:3:a,remote\n".to_owned());
-        let members =
-            |gid| Some(accounts.in_group(gid)?.iter().map(|own| own.credentials.uid).collect());
+        let members = |gid| {
+            Some(accounts.in_group(gid)?.iter().map(|account| account.credentials.uid).collect())
+        };
         assert_eq!([1, 2, 3, 4].map(members), [Some(vec![2, 1]), Some(vec![2]), None, None]);
     }
 

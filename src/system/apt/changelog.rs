@@ -79,9 +79,9 @@ fn previous_kernel_version(
     running: &str,
 ) -> Option<String> {
     let flavour = kernel_flavour(release_of_kernel_part(package)?);
-    let kernels = installed
-        .iter()
-        .filter_map(|own| Some((release_of_kernel_part(&own.binary.name)?, &own.binary.version)));
+    let kernels = installed.iter().filter_map(|package| {
+        Some((release_of_kernel_part(&package.binary.name)?, &package.binary.version))
+    });
     let kernels = kernels.filter(|(release, _)| kernel_flavour(release) == flavour);
     let previous = kernels.max_by(|a, b| {
         (a.0 == running).cmp(&(b.0 == running)).then(compare_deb_versions(a.1, b.1))

@@ -72,7 +72,7 @@ async fn warn_of_missing_archives(
 ) -> Result<Vec<Verdict>, AptError> {
     let archives = releases::query_configured_archives(layout).await?;
     let archives: Vec<_> = archives.into_values().collect();
-    let has_allowed = archives.iter().any(|own| rules.allows_archive(&own.release));
+    let has_allowed = archives.iter().any(|archive| rules.allows_archive(&archive.release));
     let broken: Vec<String> = broken_sources::broken_source_urls(layout).collect();
     if !has_allowed && !broken.is_empty() {
         return Ok(Vec::new());

@@ -35,9 +35,9 @@ pub(crate) fn status_after_installation(status: &str, index: &str, plan: &Plan) 
         let name = control::stanza_field(stanza, "Package").unwrap_or_default();
         let arch = control::stanza_field(stanza, "Architecture").unwrap_or_default();
         // A package may change between `all` and the machine's architecture.
-        changed
-            .iter()
-            .any(|own| own.0 == name && (own.1 == arch || own.1 == "all" || arch == "all"))
+        changed.iter().any(|package| {
+            package.0 == name && (package.1 == arch || package.1 == "all" || arch == "all")
+        })
     };
     let kept = control::stanzas(status).filter(|stanza| !is_changed(stanza));
     let kept = kept.map(|stanza| format!("{}\n\n", stanza.trim()));

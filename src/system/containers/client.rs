@@ -97,10 +97,10 @@ impl EngineClient {
     /// Leaves out the containers that only hold a unit's pod together: they get another name at each start.
     async fn inspect_workloads(&self, ids: &[&str]) -> Result<Vec<Container>, ContainerError> {
         let mut all = self.inspect_named_containers(ids).await?;
-        all.retain(|own| {
+        all.retain(|container| {
             let is_of_pod =
                 |(id, kind): (&str, &str)| is_short_id(id) && matches!(kind, "infra" | "service");
-            own.unit.is_none() || !own.name.split_once('-').is_some_and(is_of_pod)
+            container.unit.is_none() || !container.name.split_once('-').is_some_and(is_of_pod)
         });
         Ok(all)
     }

@@ -149,7 +149,9 @@ impl Compose<'_> {
     async fn clean_up_interrupted_recreations(&self, project: &str) -> Result<(), ContainerError> {
         self.remove_dead_containers(project).await?;
         let mut all = self.client.list_containers().await?;
-        all.retain(|own| own.compose.as_ref().is_some_and(|labels| labels.project == project));
+        all.retain(|container| {
+            container.compose.as_ref().is_some_and(|labels| labels.project == project)
+        });
         for container in &all {
             let Some(name) = name_before_interrupted_recreation(&container.name) else { continue };
             if all.iter().any(|other| other.name == name) {

@@ -63,7 +63,9 @@ impl Approvals {
 
     /// Compose labels a container with the copy that it was created from. Puts the project's own files back.
     pub fn restore_sources(&self, containers: &mut [Container]) -> Result<(), StateFileError> {
-        for origin in containers.iter_mut().filter_map(|own| own.compose_origin.as_mut()) {
+        for origin in
+            containers.iter_mut().filter_map(|container| container.compose_origin.as_mut())
+        {
             if let [copy] = &origin.source.files[..]
                 && copy.parent() == Some(&self.0)
                 && let Some(approval) =

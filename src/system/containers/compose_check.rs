@@ -100,9 +100,11 @@ impl<'a> Checker<'a> {
         }
         let version = compose.version(&bare, COMPOSE_QUERY_TIMEOUT).await?;
         let root = compose.client.data_directory().await?;
-        let is_stopped = |own: &&Container| !own.is_started() && was_stopped_by_hand(&root, own);
+        let is_stopped = |container: &&Container| {
+            !container.is_started() && was_stopped_by_hand(&root, container)
+        };
         let stopped_by_hand =
-            containers.iter().filter(is_stopped).map(|own| own.name.clone()).collect();
+            containers.iter().filter(is_stopped).map(|container| container.name.clone()).collect();
         let files = ProjectFiles::read(&bare.source);
         Ok(Self { compose, containers, stopped_by_hand, last, bare, files, version })
     }
@@ -116,7 +118,7 @@ impl<'a> Checker<'a> {
             .iter()
             .chain([&source.directory])
             .flat_map(fs::metadata)
-            .map(|own| own.uid());
+            .map(|metadata| metadata.uid());
         let accounts = LocalAccounts::read();
         let root = ComposeCaller { uid: Some(0), ..self.bare.caller.clone() };
         let Some(owner) = owners
@@ -229,7 +231,10 @@ impl<'a> Checker<'a> {
         let default = list(&["config", "--services"]).await?;
         let (mut all, mut used) = (ServicesByProfile::new(), Vec::new());
         let exists = |name: &String| {
-            self.containers.iter().flat_map(|own| &own.compose).any(|own| own.service == *name)
+            self.containers
+                .iter()
+                .flat_map(|container| &container.compose)
+                .any(|labels| labels.service == *name)
         };
         // Compose before 1.28 has no profiles.
         for profile in list(&["config", "--profiles"]).await.unwrap_or_default() {
@@ -276,8 +281,10 @@ impl<'a> Checker<'a> {
         if check.is_compose_1 {
             let services = all.into_keys().collect::<Vec<_>>().join(",");
             let output = self.compose.query(&project, &["config", "--hash", &services]).await?;
-            let orphan = containers.iter().find(|own| own.is_started() && !project.starts(own));
-            let orphan = orphan.map(|own| format!("{} is not in them", own.name));
+            let orphan = containers
+                .iter()
+                .find(|container| container.is_started() && !project.starts(container));
+            let orphan = orphan.map(|container| format!("{} is not in them", container.name));
             return Ok(orphan.or_else(|| find_difference_in_hashes(&output, &project, containers)));
         }
         let dry_run = async |option: &[&str], services| {

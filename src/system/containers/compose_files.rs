@@ -132,9 +132,10 @@ fn find_references(root: &Path, base: &Path, text: &str) -> Result<Vec<ProjectFi
     for document in &documents {
         let services = document["services"].as_object().into_iter().flat_map(|all| all.values());
         // These only change their service, which the comparison with its containers notices.
-        let variables = services.clone().flat_map(|own| [&own["env_file"], &own["label_file"]]);
+        let variables =
+            services.clone().flat_map(|service| [&service["env_file"], &service["label_file"]]);
         found.extend(variables.flat_map(paths).map(|name| (base.join(name), None)));
-        let extended = services.map(|own| &own["extends"]["file"]);
+        let extended = services.map(|service| &service["extends"]["file"]);
         for reference in items(&document["include"]).iter().chain(extended) {
             let mut directory =
                 reference["project_directory"].as_str().map(existing).transpose()?;

@@ -57,7 +57,7 @@ impl EtcdStore {
         };
         self.put_guarded_by_revision(&key, all_puts).await?;
         *self.heartbeat.address.lock().unwrap_or_else(PoisonError::into_inner) =
-            own.filter(|_| record.address.is_none()).and_then(|own| own.parse().ok());
+            own.filter(|_| record.address.is_none()).and_then(|text| text.parse().ok());
         if let Some(address) = address.filter(|_| record.service != SERVICE_STATUS_IN_SERVICE) {
             self.mark_former_ids_down(node, &record.name, &address).await?;
         }

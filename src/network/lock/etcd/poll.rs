@@ -97,7 +97,7 @@ impl SlotPoller<'_> {
             .groups
             .get(self.group_name())
             .ok_or_else(|| snapshot::incomplete_response_error(self.group_name()))?;
-        let lease = group.own_ticket.as_ref().map(|own| own.lease);
+        let lease = group.own_ticket.as_ref().map(|ticket| ticket.lease);
         let quarantine = self.store.quarantine;
         let waiting = LockWaiterParams { claim: self.claim, lease, quarantine };
         match snapshot.next_action(waiting) {

@@ -273,7 +273,7 @@ impl EtcdMemory {
             let Some(slots) = known.slots.get(&group) else { continue };
             let own = slots
                 .holder(&self.node)
-                .filter(|own| !view.slots.is_held_by(&own.node, &own.nonce));
+                .filter(|holder| !view.slots.is_held_by(&holder.node, &holder.nonce));
             let others = is_recovering.then(|| missing_in(&view.slots, memorable_part(slots)));
             for op in own
                 .cloned()

@@ -462,7 +462,7 @@ pub(super) async fn build_admission_txn(
     let (mut guards, mut admit) = (Vec::new(), Vec::new());
     for (group, slots) in next {
         let Some(state) = snapshot.groups.get(group) else { continue };
-        let create = state.own_ticket.as_ref().map_or(0, |own| own.create_revision);
+        let create = state.own_ticket.as_ref().map_or(0, |ticket| ticket.create_revision);
         let ticket = keys.queue_ticket_key(group, node);
         guards.extend([
             key_unchanged_guard(keys.semaphore_key(group), state.revision),

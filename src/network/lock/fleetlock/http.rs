@@ -118,7 +118,9 @@ impl FleetLockClient {
         if let Some(memory) = &self.transport.memory {
             memory.edit(|known| match operation {
                 LockOperation::Lock => known.holder = Some(caller.clone()),
-                LockOperation::Unlock => drop(known.holder.take_if(|own| own.id == caller.id)),
+                LockOperation::Unlock => {
+                    drop(known.holder.take_if(|holder| holder.id == caller.id));
+                }
             });
         }
         Ok(token)

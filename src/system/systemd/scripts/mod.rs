@@ -177,7 +177,9 @@ pub(crate) async fn run_script_with_stdin_fd(
         .map_err(OneshotError::wrap_io_error(spec.unit))?;
     // systemd refuses a variable that is set twice.
     let is_replaced = |fixed: &str| {
-        spec.environment.iter().any(|own| own.split('=').next() == fixed.split('=').next())
+        spec.environment
+            .iter()
+            .any(|variable| variable.split('=').next() == fixed.split('=').next())
     };
     let fixed = BASE_SCRIPT_ENVIRONMENT.iter().filter(|fixed| !is_replaced(fixed));
     let environment: Vec<&str> = fixed.chain(spec.environment).copied().collect();

@@ -234,7 +234,7 @@ mod tests {
             let file = tempfile::NamedTempFile::new().unwrap();
             fs::write(&file, &text[..cut.min(text.len())]).unwrap();
             let writes = Writes::load(file.path());
-            prop_assert!(writes.own.iter().all(|own| *own == path));
+            prop_assert!(writes.own.iter().all(|written| *written == path));
             prop_assert_eq!(writes.has_gap, cut < text.len());
         }
     }

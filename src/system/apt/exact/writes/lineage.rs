@@ -81,7 +81,7 @@ impl Lineage {
     /// Returns the process of `thread` if that belongs to the transaction. systemd does while a
     /// descendant runs a command such as `systemctl enable`, for which systemd writes the links.
     pub fn process_of(&self, thread: u32) -> Option<u32> {
-        if thread == SYSTEMD_PID && self.systemctl.iter().any(|own| may_change_unit_files(*own)) {
+        if thread == SYSTEMD_PID && self.systemctl.iter().any(|pid| may_change_unit_files(*pid)) {
             return Some(self.own_process);
         }
         self.threads.get(&thread).copied()
