@@ -354,7 +354,7 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn kept_changes(&self) -> Result<Json<Vec<Change>>, Error> {
         let kept = or_dbus_failed_error(ChangeStore::kept(&self.context))?;
-        json_reply(&kept.into_iter().map(|own| own.change).collect())
+        json_reply(&kept.into_iter().map(|confirmed| confirmed.change).collect())
     }
 
     async fn reopen_rollback(&self, plan: &str) -> Result<(), Error> {

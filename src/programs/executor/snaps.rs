@@ -267,7 +267,7 @@ async fn refresh(
             Ok((found, _))
                 if found
                     .iter()
-                    .flat_map(|own| &own.ready)
+                    .flat_map(|admission| &admission.ready)
                     .any(|ready| ready.is_same_as(wanted)) => {}
             Ok(_) => return refused(format!("revision {} is no longer on offer", change.new)),
             Err(error) => return refused(format_error_chain(&error)),

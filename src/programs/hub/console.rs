@@ -188,12 +188,12 @@ async fn status(
     }
     let mut tokens = Vec::new();
     for (file, lines) in secrets.token_files() {
-        tokens.extend(lines.iter().map(|own| TokenStatus {
+        tokens.extend(lines.iter().map(|token| TokenStatus {
             file: file.to_owned(),
-            line: own.line,
-            name: own.name.clone(),
-            is_old: lines.iter().any(|other| other.line > own.line && other.name == own.name),
-            users: users.remove(&Some(own.digest.clone())).unwrap_or_default(),
+            line: token.line,
+            name: token.name.clone(),
+            is_old: lines.iter().any(|other| other.line > token.line && other.name == token.name),
+            users: users.remove(&Some(token.digest.clone())).unwrap_or_default(),
         }));
     }
     let recovery = handler.losses.progress().await?;

@@ -67,19 +67,20 @@ impl FleetLockRequestHandler {
             secrets.has_signed(Signed::Quarantine(&quarantine), quarantine_signature.as_deref());
         self.restore_quarantine(quarantine, caller, (is_lost, is_signed)).await?;
 
-        let id = holder.as_ref().map_or("-", |own| &own.id).to_owned();
+        let id = holder.as_ref().map_or("-", |holder| &holder.id).to_owned();
         if (ClientParams { id, group: group.clone() }).validation_error().is_some()
             || self.limits.check_group(&self.store, &group, &caller.role).await.is_err()
         {
             return Ok(HubResponse::Ok);
         }
         let mut current = self.view_group(&group).await?.slots;
-        let own = holder.filter(|own| {
-            caller.role.may_act_as(&own.id)
-                && current.holder(&own.id).is_none_or(|old| old.boot_id != own.nonce)
+        let own = holder.filter(|holder| {
+            caller.role.may_act_as(&holder.id)
+                && current.holder(&holder.id).is_none_or(|old| old.boot_id != holder.nonce)
         });
-        let mut ops =
-            Vec::from_iter(own.map(|own| SemaphoreAdminOp::Restore(build_lock_slot_claim(&own))));
+        let mut ops = Vec::from_iter(
+            own.map(|holder| SemaphoreAdminOp::Restore(build_lock_slot_claim(&holder))),
+        );
         if let Some(slots) = slots.filter(|_| is_lost) {
             let is_signed =
                 secrets.has_signed(Signed::Slots(&group, &slots), slots_signature.as_deref());

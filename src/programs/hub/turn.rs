@@ -72,8 +72,9 @@ impl FleetLockRequestHandler {
     ) -> Result<Option<Arc<Vec<Member>>>, HubResponse> {
         let members = self.members().await?;
         let in_group = || members.iter().filter(|member| member.groups.contains(group));
-        let mut own_outage =
-            in_group().filter(|member| member.id == *id).flat_map(|own| &own.availability.outage);
+        let mut own_outage = in_group()
+            .filter(|member| member.id == *id)
+            .flat_map(|member| &member.availability.outage);
         let is_exempt =
             in_group().next().is_none() || own_outage.any(|outage| outage.kind.has_failed());
         Ok((!is_exempt).then_some(members))

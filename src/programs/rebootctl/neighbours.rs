@@ -60,7 +60,7 @@ pub(crate) async fn images_updated_by_podman(root: &Path) -> Vec<String> {
     let list = ["ps", "--filter=label=io.containers.autoupdate=registry", "--format={{.Image}}"];
     let output = HostCommand::new("podman").args(list).run_unchecked().await;
     let images: BTreeSet<_> =
-        output.iter().flat_map(|own| own.stdout.lines()).map(str::to_owned).collect();
+        output.iter().flat_map(|output| output.stdout.lines()).map(str::to_owned).collect();
     images.into_iter().collect()
 }
 

@@ -30,10 +30,9 @@ impl OwnMachine {
         let report = record.report.get_or_insert_default();
         let start =
             |code: &str| report.other_verdicts.iter().find(|known| known.code == code)?.since;
-        let whole = also
-            .iter()
-            .filter(|own| own.may_block_updates())
-            .map(|own| Verdict { since: start(&own.code).or(own.since), ..own.clone() });
+        let whole = also.iter().filter(|verdict| verdict.may_block_updates()).map(|verdict| {
+            Verdict { since: start(&verdict.code).or(verdict.since), ..verdict.clone() }
+        });
         (report.other_verdicts, report.verdict) = (whole.collect(), verdict.code.clone());
         let groups = locks.iter().map(|lock| (lock.group.clone(), view_of(lock))).collect();
         let mut fleet = Fleet::of_one((node, record), groups, self.quarantine.all());

@@ -100,10 +100,10 @@ async fn find_container_lost_in_restart(
     let recorded = record.map(|record| record.containers).unwrap_or_default();
     let running = containers::list_all_containers(&context.systemd).await?.running;
     let comes_back = |now: &Container| {
-        let is_restored = recorded.iter().any(|own| {
-            own.id == now.id
-                && own.restore != RestoreMode::No
-                && (own.unit.is_some() || !own.removes_itself)
+        let is_restored = recorded.iter().any(|restored| {
+            restored.id == now.id
+                && restored.restore != RestoreMode::No
+                && (restored.unit.is_some() || !restored.removes_itself)
         });
         is_restored || matches!(now.policy, RestartPolicy::Always | RestartPolicy::UnlessStopped)
     };

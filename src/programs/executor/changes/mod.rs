@@ -97,8 +97,8 @@ pub(crate) async fn preview_undo(
     let preview = updater(change.kind).preview_undo(executor, change).await?;
     let kept = or_dbus_failed_error(ChangeStore::find_kept(&executor.context, &change.id))?;
     Ok(RollbackPreview {
-        confirmed: kept.as_ref().map(|own| own.at),
-        until: kept.map(|own| own.kept_until(executor.rollback_retention_period())),
+        confirmed: kept.as_ref().map(|confirmed| confirmed.at),
+        until: kept.map(|confirmed| confirmed.kept_until(executor.rollback_retention_period())),
         ..preview
     })
 }

@@ -63,7 +63,7 @@ impl ChangeStore {
     pub fn find(&self, id: &PlanId) -> Option<&Change> {
         self.ready
             .iter()
-            .chain(self.confirmed.iter().map(|own| &own.change))
+            .chain(self.confirmed.iter().map(|confirmed| &confirmed.change))
             .find(|change| change.id == *id)
     }
 
@@ -72,7 +72,7 @@ impl ChangeStore {
         let mut all = Self::load(context)?.confirmed;
         if !all.is_empty() {
             let keep = context.current_settings().packages.keep_rollback;
-            all.retain(|own| clock::wall_clock_now() < own.kept_until(keep));
+            all.retain(|confirmed| clock::wall_clock_now() < confirmed.kept_until(keep));
         }
         Ok(all)
     }
@@ -82,14 +82,14 @@ impl ChangeStore {
         context: &ExecutorContext,
         id: &PlanId,
     ) -> Result<Option<ConfirmedChange>, StateFileError> {
-        Ok(Self::kept(context)?.into_iter().find(|own| own.change.id == *id))
+        Ok(Self::kept(context)?.into_iter().find(|confirmed| confirmed.change.id == *id))
     }
 
     /// Notes that `change` is installed, in place of the last one of its name.
     pub fn confirm(&mut self, change: &Change, mut record: WorkloadRecord) {
         record.units.retain(|unit| change.item_restarting(&unit.name).is_some());
-        record.containers.retain(|own| {
-            own.unit.as_ref().is_some_and(|unit| change.item_restarting(unit).is_some())
+        record.containers.retain(|container| {
+            container.unit.as_ref().is_some_and(|unit| change.item_restarting(unit).is_some())
         });
         let record = WorkloadRecord {
             units: record.units,
@@ -97,7 +97,7 @@ impl ChangeStore {
             failing: record.failing,
             ..WorkloadRecord::new(record.boot_id, record.taken, &Units::new(), &[])
         };
-        self.confirmed.retain(|own| own.change.name != change.name);
+        self.confirmed.retain(|confirmed| confirmed.change.name != change.name);
         self.confirmed.push(ConfirmedChange {
             change: change.clone(),
             at: clock::wall_clock_now(),
@@ -113,9 +113,9 @@ impl ChangeStore {
         let has = |name: &str, version: &str| {
             change.items.iter().any(|item| (&*item.name, &*item.new) == (name, version))
         };
-        self.confirmed.retain(|own| {
-            own.change.name != change.name
-                || !own.change.items.iter().any(|item| has(&item.name, &item.new))
+        self.confirmed.retain(|confirmed| {
+            confirmed.change.name != change.name
+                || !confirmed.change.items.iter().any(|item| has(&item.name, &item.new))
         });
         if let Some(versions) = self.installed.get_mut(&change.name) {
             versions.retain(|name, version| !has(name, version));

@@ -52,7 +52,7 @@ pub(crate) fn load(context: &ExecutorContext) -> Result<Vec<ConfirmedChange>, Wo
             failing: Vec::new(),
         });
     }
-    all.sort_by_key(|own| std::cmp::Reverse(own.at));
+    all.sort_by_key(|confirmed| std::cmp::Reverse(confirmed.at));
     Ok(all)
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn note_failing(
         return Ok(set_failing(&context.layout, &change.id, !failing.is_empty())?);
     }
     Ok(ChangeStore::edit(context, |store| {
-        for own in store.confirmed.iter_mut().filter(|own| own.change.id == change.id) {
+        for own in store.confirmed.iter_mut().filter(|confirmed| confirmed.change.id == change.id) {
             own.failing = failing.to_vec();
         }
     })?)

@@ -57,7 +57,7 @@ pub(super) async fn remove_unused_images(
     }
     let mut known = journal.known_images;
     known.retain(|(_, id)| {
-        !kept.iter().flat_map(|own| &own.change.items).any(|item| item.old == *id)
+        !kept.iter().flat_map(|confirmed| &confirmed.change.items).any(|item| item.old == *id)
     });
     for image in known.iter().filter(|(engine, _)| *engine == client.engine()) {
         let (engine, id) = image;

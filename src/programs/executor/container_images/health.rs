@@ -48,8 +48,8 @@ pub(crate) async fn check_updated_containers(
     };
     let label = |name: &str| started.engine.workload_name(name);
     // `rebootctl accept` adds names to those that were failing already.
-    started.containers.retain(|own| {
-        !(record.failing.contains(&label(&own.name)) || (has_failed && own.is_one_shot))
+    started.containers.retain(|container| {
+        !(record.failing.contains(&label(&container.name)) || (has_failed && container.is_one_shot))
     });
     // An engine that does not answer has been reported, and is not the fault of an image.
     let Ok(Some(client)) = containers::connect_engine(started.engine, &context.systemd).await
@@ -79,7 +79,11 @@ pub(crate) async fn check_updated_containers(
         report.missing.extend(Some(name).filter(|name| !report.missing.contains(name)));
     }
     // The check of all workloads also finds containers that were restarted between two polls.
-    for own in started.containers.iter().filter(|own| report.missing.contains(&label(&own.name))) {
+    for own in started
+        .containers
+        .iter()
+        .filter(|container| report.missing.contains(&label(&container.name)))
+    {
         names.push(label(&own.name));
         if failures.iter().all(|failure| failure.name != own.name) {
             failures.push(ContainerFailure {
@@ -120,7 +124,8 @@ async fn inspect(
     client: &EngineClient,
     started: &StartedUpdate,
 ) -> Result<Vec<Container>, WorkloadError> {
-    let names: Vec<&str> = started.containers.iter().map(|own| own.name.as_str()).collect();
+    let names: Vec<&str> =
+        started.containers.iter().map(|container| container.name.as_str()).collect();
     Ok(client.inspect_named_containers(&names).await?)
 }
 

@@ -79,23 +79,24 @@ async fn describe_update(
     let project =
         if let RecreateMethod::Compose(project, _) = &method { Some(project) } else { None };
     // A job that has failed before the update runs again, but is not held against it.
-    let is_started = |own: &&Container| {
-        project
-            .is_none_or(|project| project.starts(own) && (own.is_started() || own.exit_code == 0))
+    let is_started = |container: &&Container| {
+        project.is_none_or(|project| {
+            project.starts(container) && (container.is_started() || container.exit_code == 0)
+        })
     };
-    let expected = |own: &Container| ExpectedContainer {
-        name: own.name.clone(),
-        reference: own.image.clone(),
-        is_one_shot: !own.is_started(),
-        is_unproven: project.is_some_and(|project| !project.starts_in_a_rollback(own)),
-        open_ports: open_published_ports(own).unwrap_or_default(),
+    let expected = |container: &Container| ExpectedContainer {
+        name: container.name.clone(),
+        reference: container.image.clone(),
+        is_one_shot: !container.is_started(),
+        is_unproven: project.is_some_and(|project| !project.starts_in_a_rollback(container)),
+        open_ports: open_published_ports(container).unwrap_or_default(),
     };
     let is_shared = |image: &&ChangeItem| {
         let others = found.plans.iter().filter(|other| other.group != *group);
         !matches!(method, RecreateMethod::Units(_))
             && others
                 .flat_map(|other| other.group.users_of(&image.name))
-                .any(|own| own.image_id == image.new)
+                .any(|container| container.image_id == image.new)
     };
     Ok(StartedUpdate {
         update: update.clone(),
@@ -128,9 +129,9 @@ pub(super) async fn plan_rollback(
     let begun = record.and_then(|record| journal.started_after(record.taken)).filter(is_own);
     let kept = ChangeStore::kept(context)?
         .into_iter()
-        .filter(|own| own.change.id == change.id && cause == UndoCause::Failure);
+        .filter(|confirmed| confirmed.change.id == change.id && cause == UndoCause::Failure);
     let suspects: Vec<_> = kept
-        .flat_map(|own| own.failing)
+        .flat_map(|confirmed| confirmed.failing)
         .filter_map(|name| change.item_restarting(&name))
         .map(ChangeItem::suspect)
         .collect();
@@ -176,12 +177,16 @@ async fn describe_confirmed_update(
         else {
             continue;
         };
-        let is_replaced =
-            |item: &&ChangeItem| !group.users_of(&item.name).any(|own| own.image_id == item.new);
-        let would_change = |own: &&Container| {
-            !own.id.is_empty()
-                && change.items.iter().all(|item| !is_same_image_reference(&item.name, &own.image))
-                && found.references[&own.image].tagged.as_ref() != Some(&own.image_id)
+        let is_replaced = |item: &&ChangeItem| {
+            !group.users_of(&item.name).any(|container| container.image_id == item.new)
+        };
+        let would_change = |container: &&Container| {
+            !container.id.is_empty()
+                && change
+                    .items
+                    .iter()
+                    .all(|item| !is_same_image_reference(&item.name, &container.image))
+                && found.references[&container.image].tagged.as_ref() != Some(&container.image_id)
         };
         return Ok(if let Some(item) = change.items.iter().find(is_replaced) {
             Err(format!("{} no longer has that image of {}", change.name, item.name))

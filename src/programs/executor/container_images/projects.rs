@@ -66,7 +66,8 @@ pub(super) async fn complete_project(
     let (GroupKind::Project(name), ContainerEngine::Docker) = (&group.kind, group.engine) else {
         return Ok(());
     };
-    let Some(check) = journal.projects.get(name).and_then(|own| own.last_passed.as_ref()) else {
+    let Some(check) = journal.projects.get(name).and_then(|project| project.last_passed.as_ref())
+    else {
         return Ok(());
     };
     check.complete(&mut group.containers);
@@ -102,7 +103,7 @@ pub async fn approve_projects(
     let mut projects = HashMap::<String, Vec<Container>>::new();
     for own in list_containers(context, &client).await? {
         if let Some((labels, origin)) = own.compose.as_ref().zip(own.compose_origin.as_ref())
-            && origin.source.directory.canonicalize().is_ok_and(|own| own == wanted)
+            && origin.source.directory.canonicalize().is_ok_and(|canonical| canonical == wanted)
         {
             projects.entry(labels.project.clone()).or_default().push(own);
         }

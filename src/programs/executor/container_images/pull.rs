@@ -101,11 +101,17 @@ async fn restore_pruned_images(
     for Container { image, image_id, compose, .. } in
         survey.groups(client).await?.into_iter().flat_map(|group| group.containers)
     {
-        let service = compose.and_then(|own| {
-            journal.projects.get(&own.project)?.last_passed.as_ref()?.services.get(&own.service)
+        let service = compose.and_then(|labels| {
+            journal
+                .projects
+                .get(&labels.project)?
+                .last_passed
+                .as_ref()?
+                .services
+                .get(&labels.service)
         });
-        let pruned = service.filter(|own| image_id.is_empty() && own.image.is_some());
-        let manifest = journal.manifest_of(pruned.map_or(&image_id, |own| &own.image_id));
+        let pruned = service.filter(|service| image_id.is_empty() && service.image.is_some());
+        let manifest = journal.manifest_of(pruned.map_or(&image_id, |service| &service.image_id));
         if (pruned.is_none() && manifest.is_none()) || client.inspect_image(&image).await?.is_some()
         {
             continue;
@@ -143,7 +149,7 @@ async fn pull_images_of_engine(
         let rule = groups
             .iter()
             .flat_map(|group| group.users_of(reference))
-            .map(|own| own.pull_rule)
+            .map(|container| container.pull_rule)
             .min();
         let is_due = !is_pulled && rule != Some(PullRule::Never);
         let Some(tag) = TaggedImageReference::parse(reference).filter(|_| is_due) else {

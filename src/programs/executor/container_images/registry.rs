@@ -98,7 +98,9 @@ pub(super) async fn find_current_image<'a>(
     images: &'a [LocalContainerImage],
 ) -> Option<&'a LocalContainerImage> {
     let digest = look_up(context, client, tag, Question::Digest).await.ok()?.pop()?;
-    let is_current = |own: &String| own.split_once('@').is_some_and(|(_, own)| own == digest);
+    let is_current = |repo_digest: &String| {
+        repo_digest.split_once('@').is_some_and(|(_, image_digest)| image_digest == digest)
+    };
     images.iter().find(|image| image.digests.iter().any(is_current))
 }
 

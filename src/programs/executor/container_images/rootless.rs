@@ -155,7 +155,8 @@ impl<'a> UserImages<'a> {
         change: Option<&Change>,
     ) -> Result<T, AnyError> {
         let Self { context, user } = *self;
-        let account = running_users(context).await?.into_iter().find(|own| own.name == user);
+        let account =
+            running_users(context).await?.into_iter().find(|account| account.name == user);
         let account =
             account.ok_or("the user is not in workloads.users, or has no service manager")?;
         let settings =
@@ -234,8 +235,8 @@ impl<'a> UserImages<'a> {
         let journal = read_image_journal(self.context)?;
         let step = journal
             .started_after(record.taken)
-            .filter(|own| own.update.id == change.id)
-            .map(|own| own.step);
+            .filter(|update| update.update.id == change.id)
+            .map(|update| update.step);
         Ok(Some((record, step)).filter(|(record, _)| record.users.contains_key(self.user)))
     }
 
@@ -258,8 +259,8 @@ impl<'a> UserImages<'a> {
                 };
                 let Some(change) = found
                     .into_iter()
-                    .filter_map(|own| own.ready)
-                    .find(|own| own.is_same_as(wanted))
+                    .filter_map(|admission| admission.ready)
+                    .find(|ready| ready.is_same_as(wanted))
                 else {
                     return refused(
                         "its containers or images have changed since the last check".to_owned(),
@@ -305,9 +306,9 @@ impl<'a> UserImages<'a> {
         let failing =
             sanitize_user_messages(self.user, own.failing.into_iter().map(String::from).collect());
         report.failing.splice(..0, failing.into_iter().map(Into::into));
-        report.awaited.extend(own.awaited.into_iter().take(1).map(|mut own| {
-            own.text = prefix_with_user(self.user, &own.text);
-            own
+        report.awaited.extend(own.awaited.into_iter().take(1).map(|mut awaited| {
+            awaited.text = prefix_with_user(self.user, &awaited.text);
+            awaited
         }));
         report.conclusive = self.context.keeps_failing(&missing).await;
         report.missing.retain(|name| !missing.contains(name));
@@ -348,7 +349,9 @@ impl<'a> UserImages<'a> {
     /// Lets the next [`Self::undo`] ask the helper again.
     pub fn reopen(&self) -> Result<(), WorkloadError> {
         edit_image_journal(self.context, |journal| {
-            for own in journal.started.iter_mut().filter(|own| own.step == UpdateStep::RolledBack) {
+            for own in
+                journal.started.iter_mut().filter(|update| update.step == UpdateStep::RolledBack)
+            {
                 own.step = UpdateStep::RollingBack;
             }
         })
@@ -360,7 +363,7 @@ impl<'a> UserImages<'a> {
             warn!("cannot clean up after the update: {}", self.explain(&error));
         }
         edit_image_journal(self.context, |journal| {
-            journal.finish_cycle().is_some_and(|own| own.step == UpdateStep::Installed)
+            journal.finish_cycle().is_some_and(|update| update.step == UpdateStep::Installed)
         })
     }
 
@@ -370,7 +373,7 @@ impl<'a> UserImages<'a> {
         confirmed: &ConfirmedChange,
     ) -> Result<Failures, WorkloadError> {
         let ConfirmedChange { change, failing, .. } = confirmed;
-        if running_users(self.context).await?.iter().all(|own| own.name != self.user) {
+        if running_users(self.context).await?.iter().all(|account| account.name != self.user) {
             return Ok(Failures::new());
         }
         // Without an answer, what has failed is not over. The next check reports the helper.
@@ -406,7 +409,7 @@ fn started(change: &Change, step: UpdateStep) -> StartedUpdate {
 /// Returns the images of `change` that the helper has `named`, or else all.
 fn own_suspects(change: &Change, named: &[NamedVersion]) -> Vec<NamedVersion> {
     let (own, all): (Vec<_>, _) =
-        change.suspects().into_iter().partition(|own| named.contains(own));
+        change.suspects().into_iter().partition(|suspect| named.contains(suspect));
     if own.is_empty() { all } else { own }
 }
 

@@ -75,15 +75,15 @@ async fn find(
     let offers = context
         .user_images
         .iter()
-        .flat_map(|own| own.offers.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        .flat_map(|images| images.offers.lock().unwrap_or_else(PoisonError::into_inner).clone());
     for offer in offers {
-        let is_own = |own: &&Admission| {
-            own.items().any(|item| offer.items.iter().any(|offered| offered.item == *item))
+        let is_own = |admission: &&Admission| {
+            admission.items().any(|item| offer.items.iter().any(|offered| offered.item == *item))
         };
         let refusal = admissions
             .iter()
             .find(is_own)
-            .map(|own| own.kept_back.first().map(|(_, why)| why.text.to_string()));
+            .map(|admission| admission.kept_back.first().map(|(_, why)| why.text.to_string()));
         found.offers.extend(refusal.map(|refusal| (offer, refusal)));
     }
     Ok(found)

@@ -83,7 +83,7 @@ impl UserImageRules {
         items.retain(|item| {
             self.change
                 .as_ref()
-                .is_none_or(|change| change.items.iter().any(|own| own.name == item.name))
+                .is_none_or(|change| change.items.iter().any(|changed| changed.name == item.name))
         });
         let converts = self.change.as_ref().and_then(|change| change.converts.clone());
         let why = items.iter().find_map(|item| self.waiting.get(&item.new));

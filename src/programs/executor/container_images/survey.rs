@@ -128,17 +128,20 @@ impl<'a> Survey<'a> {
         client: &EngineClient,
     ) -> Result<Vec<ContainerGroup>, WorkloadError> {
         let mut all = list_containers(self.context, client).await?;
-        for own in self.lost.iter().filter(|own| own.engine == client.engine()) {
+        for own in self.lost.iter().filter(|container| container.engine == client.engine()) {
             if all.iter().all(|now| now.name != own.name) {
                 all.push(own.clone());
             }
         }
         // Nobody has stopped a container that has crashed, so it is started again with another image.
-        for own in all.iter_mut().filter(|own| self.failing.contains(&own.workload_name())) {
+        for own in
+            all.iter_mut().filter(|container| self.failing.contains(&container.workload_name()))
+        {
             own.restarting |= !own.is_started();
         }
         // Without its files, as in a stack of Portainer's, a service that asks for it is replaced like a plain container.
-        for own in all.iter_mut().filter(|own| own.restore_policy.update == Some(true)) {
+        for own in all.iter_mut().filter(|container| container.restore_policy.update == Some(true))
+        {
             own.compose_origin.take_if(|origin| {
                 origin.source.files.iter().all(|file| matches!(file.try_exists(), Ok(false)))
             });
@@ -174,7 +177,11 @@ impl<'a> Survey<'a> {
         let mut groups = self.groups(client).await?;
         let references = self.describe_references(client, &groups).await?;
         for group in groups.iter_mut().filter(|group| group.obstacle.is_none()) {
-            if group.containers.iter().any(|own| references[&own.image].excluded.is_none()) {
+            if group
+                .containers
+                .iter()
+                .any(|container| references[&container.image].excluded.is_none())
+            {
                 let why = self.find_obstacle(client, group).await?;
                 let follows_tags = matches!(group.kind, GroupKind::Units(_));
                 group.obstacle = why.map(|why| Obstacle {
@@ -241,7 +248,7 @@ impl<'a> Survey<'a> {
             };
             let pulled = journal.last_pull(client.engine(), reference);
             let mut pulled = pulled
-                .filter(|own| self.allowed.allows_image(&own.reference, own.digest.as_deref()));
+                .filter(|pull| self.allowed.allows_image(&pull.reference, pull.digest.as_deref()));
             if let Some(last) = pulled
                 && client.inspect_image(&last.id).await?.is_none()
             {
@@ -302,14 +309,15 @@ fn moved_tag_hint(group: &ContainerGroup, references: &BTreeMap<String, Referenc
     let mut started = group
         .containers
         .iter()
-        .filter(|own| own.is_started() && matches!(group.kind, GroupKind::Project(_)));
-    let moved = started
-        .find(|own| references[&own.image].tagged.as_ref().is_some_and(|id| *id != own.image_id));
-    let hint = moved.map(|own| {
+        .filter(|container| container.is_started() && matches!(group.kind, GroupKind::Project(_)));
+    let moved = started.find(|container| {
+        references[&container.image].tagged.as_ref().is_some_and(|id| *id != container.image_id)
+    });
+    let hint = moved.map(|container| {
         format!(
             "; if only the tag has moved, `docker tag {} {}` lets lockkeeper do the update",
-            short_image_id(&own.image_id),
-            own.image
+            short_image_id(&container.image_id),
+            container.image
         )
     });
     hint.unwrap_or_default()
@@ -317,7 +325,11 @@ fn moved_tag_hint(group: &ContainerGroup, references: &BTreeMap<String, Referenc
 
 /// Returns each spelling of an image reference that a container has.
 pub(super) fn spellings(groups: &[ContainerGroup]) -> BTreeSet<&str> {
-    groups.iter().flat_map(|group| &group.containers).map(|own| own.image.as_str()).collect()
+    groups
+        .iter()
+        .flat_map(|group| &group.containers)
+        .map(|container| container.image.as_str())
+        .collect()
 }
 
 /// Says for each running container whether its image is kept up to date. Changes nothing.
@@ -333,7 +345,8 @@ pub(crate) async fn describe_image_upkeep(
     for client in &clients {
         let EnginePlans { plans, references } = survey.plan(client).await?;
         for plan in &plans {
-            for container in plan.group.containers.iter().filter(|own| own.is_started()) {
+            for container in plan.group.containers.iter().filter(|container| container.is_started())
+            {
                 let (updated, text) =
                     plan.describe_upkeep(container, &references[&container.image]);
                 let tags = journal.tag_lookups.get(&container.image).and_then(TagLookup::describe);

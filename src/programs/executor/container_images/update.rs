@@ -109,7 +109,7 @@ pub(crate) fn reopen_rollback(context: &ExecutorContext) -> Result<(), WorkloadE
         if let Some(started) = journal
             .started
             .as_mut()
-            .filter(|own| own.step == UpdateStep::RolledBack && !own.staying.is_empty())
+            .filter(|update| update.step == UpdateStep::RolledBack && !update.staying.is_empty())
         {
             (started.step, started.staying) = (UpdateStep::RollingBack, Vec::new());
         }
@@ -125,7 +125,10 @@ pub(super) async fn restore_other_workloads(
     if context.systemd.current_boot_id().await?.0 == record.boot_id {
         return Ok(());
     }
-    let own = started.iter().flat_map(|started| &started.containers).map(|own| own.name.clone());
+    let own = started
+        .iter()
+        .flat_map(|started| &started.containers)
+        .map(|container| container.name.clone());
     restore_now(context, record.clone().without_workloads_matching(&own.collect::<Vec<_>>())).await
 }
 
@@ -203,10 +206,10 @@ impl<'a> Switch<'a> {
             // Compose has just created these containers from the files that have passed the check.
             if let RecreateMethod::Compose(ComposeProject { name, .. }, _) = &self.started.method
                 && let Some(check) =
-                    journal.projects.get_mut(name).and_then(|own| own.last_passed.as_mut())
+                    journal.projects.get_mut(name).and_then(|project| project.last_passed.as_mut())
             {
-                members.retain(|own| {
-                    own.compose.as_ref().is_some_and(|labels| labels.project == *name)
+                members.retain(|container| {
+                    container.compose.as_ref().is_some_and(|labels| labels.project == *name)
                 });
                 check.note_containers(&members);
             }

@@ -59,7 +59,8 @@ impl Updater for ContainerImages {
     async fn running(&self, context: &ExecutorContext) -> Result<Vec<NamedVersion>, WorkloadError> {
         let (journal, mut all) = (read_image_journal(context)?, Vec::new());
         // Only what root has seen pass its health check counts of a user's images.
-        let confirmed = ChangeStore::load(context)?.confirmed.into_iter().map(|own| own.change);
+        let confirmed =
+            ChangeStore::load(context)?.confirmed.into_iter().map(|confirmed| confirmed.change);
         for change in confirmed.filter(|change| UserImages::owning(context, change).is_some()) {
             all.extend(change.versions());
         }
@@ -160,7 +161,7 @@ impl Updater for ContainerImages {
         Ok(RollbackReply {
             notes: started
                 .iter()
-                .flat_map(|own| own.staying.iter().map(note).chain(shared_tag_notes(own)))
+                .flat_map(|update| update.staying.iter().map(note).chain(shared_tag_notes(update)))
                 .collect(),
             ..report.into()
         })

@@ -181,7 +181,7 @@ pub(crate) async fn find_unconfigured(
     let mut names =
         quarantine::packages_involved_in(layout, &plans::load_stored_plan(layout, id)?)?;
     let broken = package_manager::detect_package_manager(layout)?.db_status().await?.broken;
-    names.retain(|name| broken.iter().any(|own| own.text.split(' ').next() == Some(name)));
+    names.retain(|name| broken.iter().any(|problem| problem.text.split(' ').next() == Some(name)));
     Ok(names.into_iter().collect())
 }
 
@@ -202,7 +202,7 @@ pub async fn verify_plan_packages(
     if is_rolled_back(layout, id)? {
         // An administrator may have removed a package since.
         let installed = manager.installed_sources().await?;
-        plan.packages.retain(|own| installed.iter().any(|now| now.binary.name == own.name));
+        plan.packages.retain(|package| installed.iter().any(|now| now.binary.name == package.name));
     }
     let problems = manager.plan_package_problems(&plan, expected).await?;
     Ok([service_data::find_displaced_data(layout, id), problems].concat())

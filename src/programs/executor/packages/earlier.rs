@@ -90,9 +90,10 @@ pub(crate) async fn mark_if_reboot_is_pending(
     {
         let named = old_code::of_reboot_reasons(&reasons);
         let packages = plans::load_stored_plan(layout, id)?.packages.into_iter();
-        let waiting =
-            packages.filter(|own| own.likely_needs_reboot() || named.contains_key(&own.name));
-        marker = Some(UnbootedMarker { boot, waiting: waiting.map(|own| own.name).collect() });
+        let waiting = packages
+            .filter(|package| package.likely_needs_reboot() || named.contains_key(&package.name));
+        marker =
+            Some(UnbootedMarker { boot, waiting: waiting.map(|package| package.name).collect() });
     }
     Ok(unbooted::set_marker(layout, id, marker)?)
 }
@@ -108,7 +109,7 @@ pub(crate) async fn find_reboot_refusal(
         quarantine::load_quarantine(layout)?,
     );
     for package in
-        plans.iter().flat_map(waiting_packages).filter(|own| !is_kernel_package(&own.name))
+        plans.iter().flat_map(waiting_packages).filter(|package| !is_kernel_package(&package.name))
     {
         let versions = [package.source_version(), NamedVersion::new(&package.name, &package.to)];
         if let Some(why) = versions.iter().find_map(|version| quarantine.keep_back_reason(version))

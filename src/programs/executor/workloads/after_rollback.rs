@@ -93,7 +93,8 @@ pub(crate) async fn restart_unhealthy_once(context: &ExecutorContext) -> Result<
     };
     let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
     let record = context.apply_restore_exemptions(record).await;
-    let is_container = |name: &String| record.containers.iter().any(|own| own.to_string() == *name);
+    let is_container =
+        |name: &String| record.containers.iter().any(|container| container.to_string() == *name);
     if due.iter().any(|name| !is_system_unit(name) && !is_container(name)) {
         let running = main_processes(context).await?.into_keys().collect();
         due.extend(services_of_update(context, running).await);
@@ -103,9 +104,11 @@ pub(crate) async fn restart_unhealthy_once(context: &ExecutorContext) -> Result<
     let units: Vec<String> =
         required.map(|unit| unit.name.clone()).filter(|name| due.contains(name)).collect();
     stale::restart_where_allowed(context, &units, StaleRestartMode::Auto, AFTER_ROLLBACK).await?;
-    let own =
-        record.containers.iter().filter(|own| own.unit.is_none() && own.restore != RestoreMode::No);
-    for container in own.filter(|own| due.contains(&own.to_string())) {
+    let own = record
+        .containers
+        .iter()
+        .filter(|container| container.unit.is_none() && container.restore != RestoreMode::No);
+    for container in own.filter(|container| due.contains(&container.to_string())) {
         let Some(client) = containers::connect_engine(container.engine, &context.systemd).await?
         else {
             continue;

@@ -25,7 +25,7 @@ pub(super) fn find_edited_file(etc: &Path, unit: &SystemdUnit, since: Timestamp)
     let arguments = unit.exec_start.iter().flatten().filter_map(|word| word.rsplit('=').next());
     let named = arguments.map(PathBuf::from).filter(|path| path.starts_with(etc) && path.is_file());
     let own = [name, product, &format!("{name}.conf"), &format!("default/{name}")]
-        .map(|own| etc.join(own));
+        .map(|relative| etc.join(relative));
     let paths = unit
         .config_files
         .iter()
@@ -34,7 +34,9 @@ pub(super) fn find_edited_file(etc: &Path, unit: &SystemdUnit, since: Timestamp)
         .chain(own.into_iter().filter(|_| !name.is_empty()));
     let is_edited = |path: &PathBuf| {
         let written = fs::metadata(path).and_then(|file| file.modified());
-        !OTHER_EXTENSIONS.iter().any(|other| path.extension().is_some_and(|own| own == *other))
+        !OTHER_EXTENSIONS
+            .iter()
+            .any(|other| path.extension().is_some_and(|extension| extension == *other))
             && written.is_ok_and(|at| Timestamp::try_from(at).is_ok_and(|at| at > since))
     };
     let edited =

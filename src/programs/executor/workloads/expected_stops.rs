@@ -37,7 +37,11 @@ pub(crate) async fn explain_stopped_workloads(
             let now = snapshot.observed.containers.get(&(*engine, name.clone()));
             !now.is_some_and(|now| now.running || now.restarting)
         };
-        if record.containers.iter().any(|own| own.engine == *engine && is_down(&own.name)) {
+        if record
+            .containers
+            .iter()
+            .any(|container| container.engine == *engine && is_down(&container.name))
+        {
             let notes = client.container_events(since, clock::wall_clock_now()).await;
             let ends = stop_reason::stop_reasons(&notes, since).into_iter();
             snapshot.observed.stop_reasons.extend(ends.map(|(name, (end, _))| (name, end)));
@@ -115,7 +119,9 @@ fn persist_manual_stops(
         end.is_some_and(|end| matches!(end, StopReason::Stopped | StopReason::Removed))
     };
     let units = record.units.iter().any(|unit| was_stopped_manually(&unit.name));
-    if !units && !record.containers.iter().any(|own| was_stopped_manually(&own.to_string())) {
+    if !units
+        && !record.containers.iter().any(|container| was_stopped_manually(&container.to_string()))
+    {
         return;
     }
     let written = record_file::load_unfiltered_record(context).and_then(|stored| {
@@ -123,7 +129,8 @@ fn persist_manual_stops(
         let Some(mut stored) = stored else { return Ok(changed) };
         let units = stored.units.iter_mut().map(|unit| (unit.name.clone(), &mut unit.restore));
         let containers = stored.containers.iter_mut();
-        let containers = containers.map(|own| (own.to_string(), &mut own.restore));
+        let containers =
+            containers.map(|container| (container.to_string(), &mut container.restore));
         for (name, policy) in units.chain(containers).filter(|(name, _)| was_stopped_manually(name))
         {
             if *policy != RestoreMode::No {

@@ -74,13 +74,13 @@ async fn observe_containers(
     observed: &mut ObservedWorkloads,
 ) -> Result<Vec<Container>, ContainerError> {
     let engine = client.engine();
-    let recorded = || record.containers.iter().filter(|own| own.engine == engine);
-    let names: Vec<&str> = recorded().map(|own| own.name.as_str()).collect();
+    let recorded = || record.containers.iter().filter(|container| container.engine == engine);
+    let names: Vec<&str> = recorded().map(|container| container.name.as_str()).collect();
     let found = client.inspect_named_containers(&names).await?;
     observed.containers.extend(found.into_iter().map(|now| ((engine, now.name.clone()), now)));
-    let is_down = |own: &RecordedContainer| {
-        let now = observed.containers.get(&(engine, own.name.clone()));
-        own.unit.is_none() && !now.is_some_and(|now| now.running || now.restarting)
+    let is_down = |container: &RecordedContainer| {
+        let now = observed.containers.get(&(engine, container.name.clone()));
+        container.unit.is_none() && !now.is_some_and(|now| now.running || now.restarting)
     };
     if recorded().any(is_down) { client.list_running_containers().await } else { Ok(Vec::new()) }
 }

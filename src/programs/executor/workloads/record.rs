@@ -50,8 +50,8 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
         let _ = context.systemd.keep_unit_loaded(&unit.name).await;
     }
     state_file::write_state_file(&context.record_file, &record)?;
-    let user_warnings = |(user, own): (&String, &WorkloadRecord)| {
-        sanitize_user_messages(user, own.warnings.clone())
+    let user_warnings = |(user, user_record): (&String, &WorkloadRecord)| {
+        sanitize_user_messages(user, user_record.warnings.clone())
     };
     for doubt in record.warnings.iter().cloned().chain(record.users.iter().flat_map(user_warnings))
     {

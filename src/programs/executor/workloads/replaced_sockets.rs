@@ -27,8 +27,9 @@ pub(crate) async fn restart_containers_with_replaced_sockets(
 
 async fn restart(context: &ExecutorContext, record: &WorkloadRecord) -> Result<(), WorkloadError> {
     let snapshot = observe_workloads(context, record).await?;
-    let is_ours =
-        |own: &&RecordedContainer| own.restore != RestoreMode::No && own.skip_reason.is_none();
+    let is_ours = |container: &&RecordedContainer| {
+        container.restore != RestoreMode::No && container.skip_reason.is_none()
+    };
     for own in record.containers.iter().filter(is_ours) {
         let now = snapshot.observed.containers.get(&(own.engine, own.name.clone()));
         if !now.is_some_and(|now| now.running && containers::has_replaced_socket(now)) {

@@ -121,7 +121,10 @@ pub(crate) async fn restore_recorded_workloads(
     let mut started = Vec::new();
     let booted = context.systemd.current_boot_id().await?.0 != record.boot_id;
     if booted
-        && record.containers.iter().any(|own| is_unnamed_container_down(own, &snapshot.observed))
+        && record
+            .containers
+            .iter()
+            .any(|container| is_unnamed_container_down(container, &snapshot.observed))
     {
         // Start units now: only containers need to wait for the boot scripts.
         let units = |name: &str| record.units.iter().any(|unit| unit.name == name);
@@ -264,7 +267,8 @@ pub(crate) fn workloads_to_start(
     record: &WorkloadRecord,
     now: &ObservedWorkloads,
 ) -> BTreeSet<String> {
-    let containers = record.containers.iter().filter(|own| container_needs_start(own, now));
+    let containers =
+        record.containers.iter().filter(|container| container_needs_start(container, now));
     let mut down: BTreeSet<String> = units_needing_start(record, now).collect();
     down.extend(containers.map(ToString::to_string));
     down.extend(now.needs_daemon_reload(record).then(|| DAEMON_RELOAD_ATTEMPT_KEY.to_owned()));
@@ -331,7 +335,8 @@ fn is_automatic_start_pending(record: &WorkloadRecord, now: &ObservedWorkloads) 
     let mut containers = record.containers.iter().filter(|c| c.restore != RestoreMode::No);
     units.any(|unit| {
         matches!(now.unit_state(unit), WorkloadState::InTransition(_) | WorkloadState::Starting(_))
-    }) || containers.any(|own| matches!(now.container_state(own), WorkloadState::InTransition(_)))
+    }) || containers
+        .any(|container| matches!(now.container_state(container), WorkloadState::InTransition(_)))
 }
 
 /// Returns the units that nothing else will start: recorded units that are down, and units that
@@ -360,8 +365,9 @@ async fn remove_failing_units_containers(
     failing: &[SystemdUnit],
 ) -> Vec<String> {
     let mut cleared = Vec::new();
-    for unit in
-        failing.iter().filter(|unit| restorable_units(record).any(|own| own.name == unit.name))
+    for unit in failing
+        .iter()
+        .filter(|unit| restorable_units(record).any(|recorded| recorded.name == unit.name))
     {
         if leftover::remove_leftover_containers(context, record, unit).await {
             cleared.push(unit.name.clone());

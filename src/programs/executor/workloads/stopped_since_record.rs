@@ -49,7 +49,7 @@ pub(crate) async fn inspect_stopped_workloads(
     for engine in record.engines() {
         let runs = |name: &str| now.containers.iter().any(|c| c.engine == engine && c.name == name);
         let own = record.containers.iter().filter(|c| c.engine == engine && !runs(&c.name));
-        let names: Vec<&str> = own.map(|own| own.name.as_str()).collect();
+        let names: Vec<&str> = own.map(|container| container.name.as_str()).collect();
         if names.is_empty() {
             continue;
         }

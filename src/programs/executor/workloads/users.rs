@@ -229,9 +229,10 @@ pub(crate) async fn restore_all_users_workloads(
         }
     };
     let semaphore = Semaphore::new(MAX_CONCURRENT_USER_HELPERS);
-    let known = record.users.iter().filter_map(|(name, own)| Some((users.get(name)?, own)));
-    let queries = known.map(|(user, own)| {
-        with_permit(&semaphore, restore_user_workloads_or_warn(context, user, own, grace))
+    let known =
+        record.users.iter().filter_map(|(name, user_record)| Some((users.get(name)?, user_record)));
+    let queries = known.map(|(user, user_record)| {
+        with_permit(&semaphore, restore_user_workloads_or_warn(context, user, user_record, grace))
     });
     join_all(queries).await.concat()
 }
@@ -313,8 +314,8 @@ pub(crate) async fn verify_all_users_workloads(
     let (users, semaphore) =
         (lingering_users_by_name(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
     let queries = record.users.iter();
-    let queries = queries.map(|(name, own)| {
-        with_permit(&semaphore, verify_user_workloads(context, users.get(name), own))
+    let queries = queries.map(|(name, user_record)| {
+        with_permit(&semaphore, verify_user_workloads(context, users.get(name), user_record))
     });
     for (name, result) in record.users.keys().zip(join_all(queries).await) {
         match result {

@@ -128,8 +128,8 @@ pub fn prepare_hub_files(
         format!("{scheme}://{}/", host_and_port(name, view.listen.port()))
     });
     let page_fingerprint = page_certificate
-        .filter(|own| !own.is_issued_by_ca())
-        .map(|own| certificate_fingerprint(&own.0));
+        .filter(|certificate| !certificate.is_issued_by_ca())
+        .map(|certificate| certificate_fingerprint(&certificate.0));
 
     // The configuration comes last, so that the hub never starts with files that it cannot use.
     load_both(&settings)?;

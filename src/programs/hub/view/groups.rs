@@ -40,8 +40,11 @@ impl GroupRow {
         let mut rows = BTreeMap::<_, Self>::new();
         for machine in fleet.machines.values() {
             let schedule = machine.report().and_then(|report| report.schedule.as_ref());
-            let is_frozen = schedule.is_some_and(|own| {
-                own.freezes.iter().any(|(from, to)| (*from..*to).contains(&frame.now.as_second()))
+            let is_frozen = schedule.is_some_and(|schedule| {
+                schedule
+                    .freezes
+                    .iter()
+                    .any(|(from, to)| (*from..*to).contains(&frame.now.as_second()))
             });
             let window = frame.next_window(machine);
             for group in machine.groups() {

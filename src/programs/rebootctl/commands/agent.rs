@@ -49,8 +49,9 @@ async fn complete_own_machine(status: AgentStatusDoc, record: NodeRecord) -> Own
 
 /// Returns the setting `notify.unchecked_after`.
 fn unchecked_after() -> Option<Duration> {
-    config::load_config(Path::new("/"))
-        .map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| own.settings.notify.policy().unchecked_after)
+    config::load_config(Path::new("/")).map_or(Some(DEFAULT_UNCHECKED_AFTER), |config| {
+        config.settings.notify.policy().unchecked_after
+    })
 }
 
 pub(super) async fn fetch_last_update() -> Option<UpdateLogEntry> {
@@ -84,7 +85,7 @@ pub(super) async fn show_login_message() -> Result<u8, CliError> {
     let incidents = find_incidents(&fleet, now, limit);
     print_text(&brief::login_message(
         &incidents,
-        own.as_ref().map(|own| (&own.status, &*own.record.service)),
+        own.as_ref().map(|machine| (&machine.status, &*machine.record.service)),
         now,
     ))
 }

@@ -118,8 +118,9 @@ pub async fn run_doctor_command(
         }
     }
     let (fleet, own_node) =
-        (fleet.unwrap_or_default(), own.as_ref().map(|own| own.status.node.as_str()));
-    let limit = own.as_ref().map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| own.unchecked_after);
+        (fleet.unwrap_or_default(), own.as_ref().map(|machine| machine.status.node.as_str()));
+    let limit =
+        own.as_ref().map_or(Some(DEFAULT_UNCHECKED_AFTER), |machine| machine.unchecked_after);
     let incidents = find_incidents(&fleet, clock::wall_clock_now(), limit);
     problems::add_incident_findings(&mut findings, &incidents, own_node);
     problems::add_hub_findings(&mut findings, &stored.hub_warnings);

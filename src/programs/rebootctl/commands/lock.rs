@@ -208,7 +208,7 @@ pub async fn forget_machine(
     let found = find_machine_or_holder(query, &fleet, holders.values().map(|(holder, _)| *holder))?;
     let NodeLookupCandidate { id, name } =
         found.ok_or_else(|| CliError::Failed(none()).on_one_line())?;
-    if local_node_id().is_ok_and(|own| own == id) {
+    if local_node_id().is_ok_and(|local_id| local_id == id) {
         return Err(CliError::failed("that is this machine: run `rebootctl leave`"));
     }
     let (name, mut text) = (sanitize_to_one_line(&name), String::new());

@@ -95,9 +95,10 @@ fn find_offered(
     name: &str,
     version: Option<&str>,
 ) -> Option<NamedVersion> {
-    let is_meant = |own: &NamedVersion| {
-        own.name == name
-            && version.is_none_or(|version| [&*own.version, own.short_version()].contains(&version))
+    let is_meant = |named: &NamedVersion| {
+        named.name == name
+            && version
+                .is_none_or(|version| [&*named.version, named.short_version()].contains(&version))
     };
     let plan = status.staged.as_ref().map(Change::from);
     let items = plan.iter().chain(&status.container_updates).flat_map(Change::installed_items);

@@ -108,7 +108,7 @@ impl<'a> HookContainers<'a> {
         Self {
             project: project.map(|project| project.name.as_str()),
             directory: project.map(|project| project.source.directory.as_path()),
-            names: update.containers.iter().map(|own| own.name.as_str()).collect(),
+            names: update.containers.iter().map(|container| container.name.as_str()).collect(),
             images: &update.update.items,
         }
     }
