@@ -179,8 +179,8 @@ async fn text_from_machines_cannot_control_the_terminal() {
 
 #[tokio::test]
 async fn a_failed_holder_is_not_mended_by_a_resume() {
+    let holder = r#"{"node": "b", "name": "web-2", "since": "2026-12-30T00:00:00Z", "reason": "", "phase": "failed", "overdue": false}"#;
     let agent = RecordedAgent::start("busy", |text| {
-        let holder = r#"{"node": "b", "name": "web-2", "since": "2026-12-30T00:00:00Z", "reason": "", "phase": "failed", "overdue": false}"#;
         text.replacen(r#""holders": []"#, &format!(r#""holders": [{holder}]"#), 1)
     })
     .await;

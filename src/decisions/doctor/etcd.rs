@@ -143,7 +143,8 @@ fn force_new_cluster_commands(etcdctl: &str, survivor: &EtcdMember) -> [String; 
     let endpoint_args: String = urls.flat_map(|url| [" --endpoint ", url]).collect();
     let password = if certificates.contains("--user=") { " --password-file FILE" } else { "" };
     [
-        "systemctl stop lockkeeperd  # if they are lost: on every machine that is up, until the end"
+        "systemctl stop lockkeeperd  # if they are lost: on every machine that is up, until \
+         the end"
             .to_owned(),
         format!("systemctl stop etcd  # on {on}"),
         format!("cp -a /var/lib/etcd /var/lib/etcd.copy  # on {on}: make a backup first"),
@@ -153,9 +154,14 @@ fn force_new_cluster_commands(etcdctl: &str, survivor: &EtcdMember) -> [String; 
             "sed -i /ETCD_FORCE_NEW_CLUSTER/d /etc/default/etcd  # on {on}, before any restart"
         ),
         format!(
-            "rebootctl status{endpoint_args}{certificates}{password}  # the last writes may be lost: lock each machine that should hold a slot but does not"
+            "rebootctl status{endpoint_args}{certificates}{password}  # the last writes may be \
+             lost: lock each machine that should hold a slot but does not"
         ),
-        member_add_command(&format!("etcdctl --endpoints={url}{certificates}"), "NAME", "http://HOST:2380"),
+        member_add_command(
+            &format!("etcdctl --endpoints={url}{certificates}"),
+            "NAME",
+            "http://HOST:2380",
+        ),
     ]
 }
 
@@ -233,7 +239,8 @@ fn unresponsive_member_finding(
     }
     found.with_commands([
         format!(
-            "{etcdctl} member remove {:x}  # only if it is permanently lost, or its machine was reinstalled",
+            "{etcdctl} member remove {:x}  # only if it is permanently lost, or its machine was \
+             reinstalled",
             member.id
         ),
         member_add_command(etcdctl, &member.name, &member.peer_urls.join(",")),
@@ -342,9 +349,11 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
             );
             let advice = [
                 format!("apt policy etcd-server  # on {}", etcd_member_host(member)),
-                "# if that offers nothing newer (Ubuntu 22.04 has 3.3), upgrade with etcd's own releases,"
+                "# if that offers nothing newer (Ubuntu 22.04 has 3.3), upgrade with etcd's own \
+                 releases,"
                     .to_owned(),
-                "# one minor version at a time, or keep the lock in lockkeeper-hub instead".to_owned(),
+                "# one minor version at a time, or keep the lock in lockkeeper-hub instead"
+                    .to_owned(),
             ];
             findings.push(finding(FindingCode::VersionUnsupported, text).with_commands(advice));
         }
@@ -464,9 +473,11 @@ fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<Do
 fn diagnose_local_etcd_member(cluster: &EtcdCluster) -> Option<DoctorFinding> {
     if let Err(why) = cluster.has_local_member() {
         let text = format!("{why}; until that is known this machine does not reboot");
-        return Some(finding(FindingCode::PlaceUnknown, text).with_commands([
-            "getent hosts HOST  # make the name resolve here, or have the member advertise an IP address",
-        ]));
+        return Some(
+            finding(FindingCode::PlaceUnknown, text)
+                .with_commands(["getent hosts HOST  # make the name resolve here, or have the \
+                                 member advertise an IP address"]),
+        );
     }
     let here: Vec<&EtcdMember> = cluster.voters().filter(|member| member.is_local()).collect();
     if let Some(fault) = cluster.too_many_local_voters_fault() {

@@ -53,7 +53,8 @@ pub fn render_machine_metrics(
     );
     out.write_flag(
         "in_service",
-        "Whether no cycle has taken the machine out of service. A crash between cycles leaves it at 1.",
+        "Whether no cycle has taken the machine out of service. A crash between cycles leaves it \
+         at 1.",
         record.service == SERVICE_STATUS_IN_SERVICE,
     );
     out.write_value("staged_packages", "Packages that are ready to install.", report.staged.all);
@@ -228,7 +229,8 @@ fn write_machine_counts(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
         });
     out.write_series(
         "nodes",
-        "Machines that are `in-service`, `draining`, `down` or `not-heard`. One with a crash between cycles stays `in-service`.",
+        "Machines that are `in-service`, `draining`, `down` or `not-heard`. One with a crash \
+         between cycles stays `in-service`.",
         states,
     );
     // Only known verdict codes become labels, so that no client can create new time series.

@@ -127,7 +127,12 @@ impl OrderProgress {
             machine.text = request.versions.iter().find_map(|(source, version)| {
                 let key = (release.clone(), source.clone(), is_backport(version));
                 let (fix, other) = newest.get(&key)?;
-                is_older(version, fix).then(|| format!("{NOT_FIXED}: its sources offer no newer {source} than {version}, but {other} has found {fix}"))
+                is_older(version, fix).then(|| {
+                    format!(
+                        "{NOT_FIXED}: its sources offer no newer {source} than {version}, but \
+                         {other} has found {fix}"
+                    )
+                })
             })?;
             machine.outcome = Some(RequestOutcome::Refused);
             Some(id.clone())

@@ -96,9 +96,9 @@ impl FleetMachine {
             return open;
         }
         let is_in_doubt = self.verdicts().any(|(code, ..)| !code.condition().rules_out.is_empty());
+        // Its own time is earlier than `now` if its last check is overdue.
         let is_known = self.are_checks_working()
             && !is_in_doubt
-            // Its own time is earlier if its last check is overdue.
             && self.own_time(now) >= now
             && report.is_some_and(|report| report.source_broken_since.is_none());
         vec![if is_known { PatchState::Patched } else { PatchState::Unknown }]

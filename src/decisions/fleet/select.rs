@@ -81,15 +81,20 @@ impl MachineSelection {
         let release = self.release.to_lowercase();
         let matches = |machine: &FleetMachine| {
             let versions = machine.report().map(|report| &report.versions);
+            // An old agent does not publish its groups, so it may be in the requested one.
             (self.verdict.is_empty() || machine.verdict() == self.verdict)
-                // An old agent does not publish its groups, so it may be in the requested one.
-                && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
+                && (self.group.is_empty()
+                    || machine.report().is_none()
+                    || machine.groups().contains(&self.group))
                 && self.state.is_none_or(|(state, now)| machine.patch_states(now).contains(&state))
                 && (part.is_empty() || machine.record.name.to_lowercase().contains(&part))
-                && (self.kernel.is_empty() || versions.is_some_and(|runs| runs.kernel.contains(&self.kernel)))
-                && (release.is_empty() || versions.is_some_and(|runs| {
-                    runs.release.as_ref() == Some(&self.release) || runs.system.to_lowercase().contains(&release)
-                }))
+                && (self.kernel.is_empty()
+                    || versions.is_some_and(|runs| runs.kernel.contains(&self.kernel)))
+                && (release.is_empty()
+                    || versions.is_some_and(|runs| {
+                        runs.release.as_ref() == Some(&self.release)
+                            || runs.system.to_lowercase().contains(&release)
+                    }))
         };
         let mut found: Vec<_> =
             fleet.machines.iter().filter(|(_, machine)| matches(machine)).collect();

@@ -247,15 +247,17 @@ fn describe_trial_failure(on_disk: &ImageSlotOnDisk) -> String {
         return format!("it was not confirmed within {secs} s, so the machine was reset");
     }
     match log.last().map(String::as_str) {
-        Some("entered") => "it booted, but the machine was reset before the slot was confirmed and before its deadline: a panic, \
-            a power failure, or a reboot"
+        Some("entered") => "it booted, but the machine was reset before the slot was confirmed \
+                            and before its deadline: a panic, a power failure, or a reboot"
             .to_owned(),
         Some(_) => "the initrd started to set up the slot but did not finish".to_owned(),
         None if on_disk.boot_method == TrialBootMethod::Kexec => {
-            "it was not seen to start: the machine was not rebooted by kexec, or the slot's kernel or initrd failed to boot"
+            "it was not seen to start: the machine was not rebooted by kexec, or the slot's \
+             kernel or initrd failed to boot"
                 .to_owned()
         }
-        None => "it was not seen to start: the boot loader did not select it, or its kernel or initrd failed to boot"
+        None => "it was not seen to start: the boot loader did not select it, or its kernel or \
+                 initrd failed to boot"
             .to_owned(),
     }
 }

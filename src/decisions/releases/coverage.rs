@@ -121,9 +121,13 @@ impl AllowedPackages {
             .collect();
         (!waiting.is_empty()).then(|| {
             let text = format!(
-                "{} not in {}, {} of them with updates ({} security): {}; give the \
-                 publisher the output of `rebootctl channel set` from an updated machine like this one",
-                counted_with_verb(installed.keys().filter(|package| is_unlisted(package)).count(), "installed package", ("is", "are")),
+                "{} not in {}, {} of them with updates ({} security): {}; give the publisher the \
+                 output of `rebootctl channel set` from an updated machine like this one",
+                counted_with_verb(
+                    installed.keys().filter(|package| is_unlisted(package)).count(),
+                    "installed package",
+                    ("is", "are")
+                ),
                 self.description(),
                 waiting.len(),
                 waiting.iter().filter(|kept| kept.security).count(),

@@ -40,7 +40,8 @@ impl ContainerStartOrder {
                 // A dependency that ran to completion was not running, so it is not in the record.
                 if found.is_empty() && dependency.until != ContainerStartCondition::Completed {
                     order.warnings.push(format!(
-                        "{container} depends on {}, which was not running before: ignoring this dependency",
+                        "{container} depends on {}, which was not running before: ignoring this \
+                         dependency",
                         dependency.service
                     ));
                 }

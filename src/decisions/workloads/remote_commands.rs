@@ -98,7 +98,8 @@ pub fn find_callers(processes: &[Process], limit: Duration, now: Timestamp) -> C
         // The arguments may hold secrets.
         counts.then(|| {
             format!(
-                "a command over SSH ({}, process {}) has been running since {}; waiting for it until {} at most",
+                "a command over SSH ({}, process {}) has been running since {}; waiting for it \
+                 until {} at most",
                 text::sanitize_to_one_line(&first.name),
                 first.pid,
                 text::format_utc(first.started),

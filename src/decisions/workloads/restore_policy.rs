@@ -67,7 +67,8 @@ impl RestorePolicy {
         let value = escape_for_message(value);
         if known.is_none() {
             self.warnings.push(format!(
-                "{subject}: {key}={value} is invalid (expected no, best-effort or required): it counts as required"
+                "{subject}: {key}={value} is invalid (expected no, best-effort or required): it \
+                 counts as required"
             ));
         }
     }
@@ -85,7 +86,8 @@ impl RestorePolicy {
         match parsed {
             Ok(limit) if limit <= MAX_HEALTH_TIMEOUT => self.health_timeout = Some(limit),
             Ok(_) => self.warnings.push(format!(
-                "{subject}: {key}={value} exceeds the maximum of {} minutes: the setting is ignored",
+                "{subject}: {key}={value} exceeds the maximum of {} minutes: the setting is \
+                 ignored",
                 MAX_HEALTH_TIMEOUT.as_secs() / 60
             )),
             Err(why) => self
@@ -100,7 +102,8 @@ impl RestorePolicy {
         value.parse().unwrap_or_else(|_| {
             let value = escape_for_message(value);
             self.warnings.push(format!(
-                "{subject}: {key}={value} is invalid (expected true or false): it counts as {if_invalid}"
+                "{subject}: {key}={value} is invalid (expected true or false): it counts as \
+                 {if_invalid}"
             ));
             if_invalid
         })

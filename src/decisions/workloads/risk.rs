@@ -99,9 +99,9 @@ pub fn port_conflict_warnings(
             let Container { name, engine, ports, .. } = container;
             let ports = ports.join(", ");
             warnings.push(format!(
-                "{} is stopped but enabled, so it starts at the next boot and may take a port from container \
-                    {name} ({engine}), which was started later (ports: {ports}); if they conflict, run `systemctl \
-                    disable {}`",
+                "{} is stopped but enabled, so it starts at the next boot and may take a port \
+                 from container {name} ({engine}), which was started later (ports: {ports}); if \
+                 they conflict, run `systemctl disable {}`",
                 unit.name, unit.name
             ));
         }

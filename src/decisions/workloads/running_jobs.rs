@@ -83,13 +83,13 @@ pub fn endless_start_verdicts(units: &Units, now: Timestamp) -> impl Iterator<It
             && !unit.is_timers_job()
     };
     units.values().filter(is_endless).map(|SystemdUnit { name, .. }| {
-let text = format!(
-"no update begins while {name} is starting, and it has no time limit: see what it waits for \
-             (`systemctl status {}`), stop it, or add it to workloads.ignore",
-text::shell_quote(name)
-);
-Verdict::new(VerdictCode::UpdateWaits, text)
-})
+        let text = format!(
+            "no update begins while {name} is starting, and it has no time limit: see what it \
+             waits for (`systemctl status {}`), stop it, or add it to workloads.ignore",
+            text::shell_quote(name)
+        );
+        Verdict::new(VerdictCode::UpdateWaits, text)
+    })
 }
 
 #[cfg(test)]

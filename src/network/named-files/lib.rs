@@ -257,9 +257,13 @@ impl UnprivilegedService {
                     path,
                     node::uid_and_gid_of_user(user),
                 );
-                let fix = open_to_all.filter(|_| key == CONFIG_FILE_PROBLEM_LABEL).unwrap_or_else(|| {
-                    format!("chgrp {user} {shown}; chmod g+r {shown}; and let that group enter its directory")
-                });
+                let fix =
+                    open_to_all.filter(|_| key == CONFIG_FILE_PROBLEM_LABEL).unwrap_or_else(|| {
+                        format!(
+                            "chgrp {user} {shown}; chmod g+r {shown}; and let that group enter \
+                             its directory"
+                        )
+                    });
                 Err(format!("user {user} may not read {shown}: {fix}"))
             }
             (Err(error), None) => {

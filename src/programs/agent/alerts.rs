@@ -124,11 +124,10 @@ pub fn evaluate_alerts_response(
     };
     let is_blocking = |alert: &&Alert| {
         // A `pending` alert has not fired yet. Alerts in an unknown state count as firing.
+        // lockkeeper's own alerts report stuck updates, so they must not block updates themselves.
         !matches!(alert.state.as_str(), "pending" | "inactive")
-            // lockkeeper's own alerts report stuck updates, so they must not block updates
-            // themselves.
-&& !alert.labels.alertname.starts_with(PROMETHEUS_ALERT_PREFIX)
-&& !matches_any_glob(ignore, &alert.labels.alertname)
+            && !alert.labels.alertname.starts_with(PROMETHEUS_ALERT_PREFIX)
+            && !matches_any_glob(ignore, &alert.labels.alertname)
     };
     let firing: Vec<&Alert> = data.alerts.iter().filter(is_blocking).collect();
     let mut reasons: Vec<String> =

@@ -46,10 +46,13 @@ pub(super) async fn apply_change(
 ) -> Result<Vec<Event>, LockStoreError> {
     let read = store.change_quarantine(&change).await?.map(Event::QuarantineRead);
     match change {
-        QuarantineChange::Lift(lift) => Ok([Event::QuarantineLifted(lift)].into_iter().chain(read).collect()),
+        QuarantineChange::Lift(lift) => {
+            Ok([Event::QuarantineLifted(lift)].into_iter().chain(read).collect())
+        }
         QuarantineChange::Add(_) => read.map(|read| vec![read]).ok_or_else(|| {
-            let message = "the lock's server cannot keep a quarantine, and nothing was changed: that needs etcd, or \
-                lockkeeper-hub 0.3 or later. `packages.deny` keeps a package back on one machine";
+            let message = "the lock's server cannot keep a quarantine, and nothing was changed: \
+                           that needs etcd, or lockkeeper-hub 0.3 or later. `packages.deny` keeps \
+                           a package back on one machine";
             LockStoreError::Unusable { message: message.to_owned() }
         }),
     }

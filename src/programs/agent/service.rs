@@ -498,7 +498,8 @@ impl ControlMethods for AgentCallContext {
         self.send_admin_request(AdminRequest::Check).await?;
         allowed.map_err(|why| {
             dbus_failure(format!(
-                "the quarantine is lifted, but a failed kernel needs `rebootctl allow PACKAGE` too: {why}"
+                "the quarantine is lifted, but a failed kernel needs `rebootctl allow PACKAGE` \
+                 too: {why}"
             ))
         })
     }

@@ -358,8 +358,8 @@ impl ChannelOffer {
             (Some((version, reason)), _) => {
                 let way_out = match &self.report.target {
                     Some(target) => format!("{target} cannot be installed in its place"),
-                    None => "no other release is offered; the publisher can add one, or repeat the recall with \
-                        --back-to"
+                    None => "no other release is offered; the publisher can add one, or repeat \
+                             the recall with --back-to"
                         .to_owned(),
                 };
                 let text =

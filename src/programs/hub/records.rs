@@ -126,12 +126,16 @@ impl FleetLockRequestHandler {
 /// It is the agent that reads the fleet for `rebootctl doctor`, so `caller` has the agent's token.
 fn warnings_for(caller: &Caller) -> Vec<HubWarning> {
     let loose = (!caller.is_strict).then_some((
-        "every machine can lift the halts and quarantines of others, withdraw orders, and sign with any name",
-        "sudoedit /etc/lockkeeper-hub/hub.toml  # on the hub: set strict = true in [auth], and restart it",
+        "every machine can lift the halts and quarantines of others, withdraw orders, and sign \
+         with any name",
+        "sudoedit /etc/lockkeeper-hub/hub.toml  # on the hub: set strict = true in [auth], and \
+         restart it",
     ));
     let administrator = (caller.role == ClientRole::Administrator).then_some((
-        "the agent has an administrator's token, so members of the group lockkeeper can administer the fleet",
-        "rebootctl join --repair  # as root; if the token was set by hand, join with the ordinary string",
+        "the agent has an administrator's token, so members of the group lockkeeper can \
+         administer the fleet",
+        "rebootctl join --repair  # as root; if the token was set by hand, join with the \
+         ordinary string",
     ));
     let warning = |(text, command): (&str, &str)| HubWarning {
         text: text.to_owned(),

@@ -86,7 +86,8 @@ pub fn show_maintenance_windows(
 
 fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
     text.parse().map_err(|_| {
-        "write a time with its UTC offset, such as 2026-12-24T02:30:00+01:00 or 2026-12-24T01:30:00Z"
+        "write a time with its UTC offset, such as 2026-12-24T02:30:00+01:00 or \
+         2026-12-24T01:30:00Z"
             .to_owned()
     })
 }
@@ -161,7 +162,12 @@ impl<'a> MaintenanceWindowsReport<'a> {
         let openings: Vec<Value> = self
             .upcoming
             .iter()
-            .map(|span| json!({ "opens": utc_timestamp_json(span.opens), "closes": utc_timestamp_json(span.closes) }))
+            .map(|span| {
+                json!({
+                    "opens": utc_timestamp_json(span.opens),
+                    "closes": utc_timestamp_json(span.closes),
+                })
+            })
             .collect();
         json!({
             "schema": 1,

@@ -20,9 +20,16 @@ impl EngineClient {
         let text = fs::read_to_string(file).map_err(|error| error.to_string());
         Ok(match text.and_then(|text| yaml::read_documents(&text)) {
             Err(why) => Some(format!("cannot read {}: {why}", file.display())),
-            Ok(documents) => documents.iter().find_map(|document| find_pulled_image(document, is_old)).map(|image| {
-                format!("{} pulls {image} at each start, which defeats a rollback: set `imagePullPolicy: IfNotPresent`", file.display())
-            }),
+            Ok(documents) => documents
+                .iter()
+                .find_map(|document| find_pulled_image(document, is_old))
+                .map(|image| {
+                    format!(
+                        "{} pulls {image} at each start, which defeats a rollback: set \
+                         `imagePullPolicy: IfNotPresent`",
+                        file.display()
+                    )
+                }),
         })
     }
 }

@@ -73,11 +73,11 @@ fn is_temporary_or_pseudo_file(path: &str) -> bool {
     let path = strip_deleted_suffix(path).unwrap_or(path);
     let name = path.rsplit('/').next().unwrap_or_default();
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    // `#123` is an anonymous file created with `O_TMPFILE`.
+    // `jna123.tmp` is a temporary library extracted by Java Native Access.
     TEMP_AND_PSEUDO_PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         || name.starts_with("orcexec.")
-        // An anonymous file created with `O_TMPFILE`.
         || name.strip_prefix('#').is_some_and(digits)
-        // A temporary library extracted by Java Native Access.
         || name.strip_prefix("jna").and_then(|n| n.strip_suffix(".tmp")).is_some_and(digits)
 }
 

@@ -202,7 +202,11 @@ async fn changes_made_by_maintainer_scripts_are_rolled_back() {
         .conffile("etc/web/moved", "1")
         .file("usr/share/web/docs/page", b"1")
         // The previous version's postinst must not see the new version's configuration.
-        .script("postinst", "for new in new generated/file conf.d/extra; do [ ! -e /etc/web/$new ] || : > /met; done");
+        .script(
+            "postinst",
+            "for new in new generated/file conf.d/extra; do [ ! -e /etc/web/$new ] || : > /met; \
+             done",
+        );
     let other =
         Package::new("other", "1").file("usr/bin/taken", b"other").file("usr/bin/hidden", b"other");
     let (archive, system) = system_with(&[old, other]);

@@ -240,7 +240,11 @@ fn windows_as_json_has_the_documented_keys() {
 
 #[test]
 fn windows_accounts_for_spread_and_freezes() {
-    let text = format!("{NIGHT_WINDOW_CONFIG}[[freeze]]\nfrom = \"2026-12-20\"\nto = \"2026-12-31\"\ntime_zone = \"Europe/Berlin\"\nreason = \"year end\"\n").replace("[schedule]", "[schedule]\nspread = \"2h\"");
+    let text = format!(
+        "{NIGHT_WINDOW_CONFIG}[[freeze]]\nfrom = \"2026-12-20\"\nto = \"2026-12-31\"\ntime_zone \
+         = \"Europe/Berlin\"\nreason = \"year end\"\n"
+    )
+    .replace("[schedule]", "[schedule]\nspread = \"2h\"");
     let machine = TestRoot::new(&[(ETC_CONFIG, &text)]);
     let spread = run_windows(&machine, "--json --at 2026-11-21T01:00:00Z", 0.5).json();
     assert_eq!(

@@ -45,38 +45,33 @@ fn every_strategy_is_parsed_from_its_name() {
 #[test]
 fn every_key_sets_its_settings_field() {
     let settings = load_valid(
-        "strategy = \"etcd-lock\"\n\
-         check = { first = \"1s\", interval = \"2m\", spread = \"3s\" }\n\
-         channel = { name = \"stable\", urls = [\"https://www.example.com/c\", \"https://192.0.2.1/c\"], \
-         root = \"/etc/r.json\", ca_file = \"/etc/ca.pem\", \
-         graph_url = \"https://updates.example.com/v1/graph\", within = \"<2027\" }\n\
-         download = { limit = \"10Mbit/s\", on_metered = \"wait\" }\n\
-         lock = { group = \"web.a-1\", settle = \"4s\" }\n\
-         blockers = { users = \"wait\", notice = \"15s\", units = [\"backup-*.service\"], \
-         battery = \"wait\", \
-         alerts_url = \"https://monitoring.example.com/prometheus\", \
+        "strategy = \"etcd-lock\"\ncheck = { first = \"1s\", interval = \"2m\", spread = \"3s\" \
+         }\nchannel = { name = \"stable\", urls = [\"https://www.example.com/c\", \
+         \"https://192.0.2.1/c\"], root = \"/etc/r.json\", ca_file = \"/etc/ca.pem\", graph_url = \
+         \"https://updates.example.com/v1/graph\", within = \"<2027\" }\ndownload = { limit = \
+         \"10Mbit/s\", on_metered = \"wait\" }\nlock = { group = \"web.a-1\", settle = \"4s\" \
+         }\nblockers = { users = \"wait\", notice = \"15s\", units = [\"backup-*.service\"], \
+         battery = \"wait\", alerts_url = \"https://monitoring.example.com/prometheus\", \
          alerts_ignore = [\"Watchdog\"], alerts_ca_file = \"/etc/lockkeeper/prometheus.pem\", \
-         alerts_token_file = \"/etc/lockkeeper/token\" }\n\
-         fleet = { forget_after = \"0s\", free_slots_after = \"2h\" }\n\
-         drain.wait = \"6s\"\n\
-         balancer.address = \"2001:db8::7\"\n\
-         hooks = { timeout = \"15m\", timeouts = [\"pre-apply/10-*=1h 5m\", \"*/10-pool=2m\"], \
-         advisory = [\"post-boot/*\"] }\n\
-         reboot = { fast = \"kexec\", timeout = \"7m\", kernel_trial = false, kernel_deadline = \"3m\" }\n\
-         verify = { grace = \"8s\", settle = \"9s\", timeout = \"10s\", check_timeout = \"15s\", foreign_checks = false, boot_complete = \"require\" }\n\
-         schedule = { spread = \"11m\", min_remaining = \"12m\" }\n\
-         packages = { apply = \"offline\", on_failure = \"stay\", without_way_back = \"refuse\", lock_wait = \"13m\", stalled_after = \"14m\", \
-         origins = [\"o=Docker,a=${codename}\"], allow = [\"lib*\"], deny = [\"libx\"], \
-         new_dependencies = \"refuse\", removals = \"allow\", phased = \"ignore\", old_kernels = \"keep\", keep_rollback = \"0s\", snapshot = \"btrfs\" }\n\
-         canary = { publish = true, follow = \"first\", soak = \"14m\" }\n\
-         services = { restart = \"list\", never = [\"sql*\"], by_reboot = [\"a.service\"] }\n\
-         workloads = { ignore = [\"foo*.service\"], resurrected = \"stop\", users = [\"alice\", \"ci-*\"], start_anyway = [\"report\"] }\n\
-         containers = { pull = [\"registry.example.com/*\"], update = [\"web:*\"] }\n\
-         slots = { deadline = \"90s\", carry = [\"/etc/ssh/*\"], share = [\"/srv\", \"/var\", \"/data/db\"] }\n\
-         [etcd]\n\
-         endpoints = [\"http://etcd-1.example.com:2379\", \"http://[2001:db8::1]:2379\"]\n\
-         prefix = \"/a/b\"\n\
-         timeout = \"500ms\"\n",
+         alerts_token_file = \"/etc/lockkeeper/token\" }\nfleet = { forget_after = \"0s\", \
+         free_slots_after = \"2h\" }\ndrain.wait = \"6s\"\nbalancer.address = \
+         \"2001:db8::7\"\nhooks = { timeout = \"15m\", timeouts = [\"pre-apply/10-*=1h 5m\", \
+         \"*/10-pool=2m\"], advisory = [\"post-boot/*\"] }\nreboot = { fast = \"kexec\", timeout \
+         = \"7m\", kernel_trial = false, kernel_deadline = \"3m\" }\nverify = { grace = \"8s\", \
+         settle = \"9s\", timeout = \"10s\", check_timeout = \"15s\", foreign_checks = false, \
+         boot_complete = \"require\" }\nschedule = { spread = \"11m\", min_remaining = \"12m\" \
+         }\npackages = { apply = \"offline\", on_failure = \"stay\", without_way_back = \
+         \"refuse\", lock_wait = \"13m\", stalled_after = \"14m\", origins = \
+         [\"o=Docker,a=${codename}\"], allow = [\"lib*\"], deny = [\"libx\"], new_dependencies = \
+         \"refuse\", removals = \"allow\", phased = \"ignore\", old_kernels = \"keep\", \
+         keep_rollback = \"0s\", snapshot = \"btrfs\" }\ncanary = { publish = true, follow = \
+         \"first\", soak = \"14m\" }\nservices = { restart = \"list\", never = [\"sql*\"], \
+         by_reboot = [\"a.service\"] }\nworkloads = { ignore = [\"foo*.service\"], resurrected = \
+         \"stop\", users = [\"alice\", \"ci-*\"], start_anyway = [\"report\"] }\ncontainers = { \
+         pull = [\"registry.example.com/*\"], update = [\"web:*\"] }\nslots = { deadline = \
+         \"90s\", carry = [\"/etc/ssh/*\"], share = [\"/srv\", \"/var\", \"/data/db\"] \
+         }\n[etcd]\nendpoints = [\"http://etcd-1.example.com:2379\", \
+         \"http://[2001:db8::1]:2379\"]\nprefix = \"/a/b\"\ntimeout = \"500ms\"\n",
     )
     .settings;
     let secs = Duration::from_secs;
@@ -403,12 +398,12 @@ proptest! {
 #[test]
 fn probes_are_parsed_with_their_target_and_defaults() {
     let probes = load_valid(
-        "[[probe]]\nname = \"shop\"\nhttp = \"https://[::1]:8443/healthz?full=1\"\nstatus = \"200-399\"\n\
-         ca_file = \"/etc/ssl/shop.pem\"\ntimeout = \"1s\"\n\
-         [[probe]]\nname = \"plain\"\nhttp = \"http://127.0.0.1:8080/\"\n\
-         [[probe]]\nname = \"exact\"\nhttp = \"http://127.0.0.1\"\nstatus = 401\n\
-         [[probe]]\nname = \"db-1\"\ntcp = \"db.example.com:5432\"\n\
-         [[probe]]\nname = \"queue\"\ncommand = [\"/usr/local/bin/check\", \"--fast\", \"\"]\n",
+        "[[probe]]\nname = \"shop\"\nhttp = \"https://[::1]:8443/healthz?full=1\"\nstatus = \
+         \"200-399\"\nca_file = \"/etc/ssl/shop.pem\"\ntimeout = \"1s\"\n[[probe]]\nname = \
+         \"plain\"\nhttp = \"http://127.0.0.1:8080/\"\n[[probe]]\nname = \"exact\"\nhttp = \
+         \"http://127.0.0.1\"\nstatus = 401\n[[probe]]\nname = \"db-1\"\ntcp = \
+         \"db.example.com:5432\"\n[[probe]]\nname = \"queue\"\ncommand = \
+         [\"/usr/local/bin/check\", \"--fast\", \"\"]\n",
     )
     .settings
     .probes;

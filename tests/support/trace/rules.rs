@@ -182,11 +182,11 @@ impl Replay {
                 continue;
             }
             let release_intent = self.tokens.get(node).map(|token| Intent::Release(*token));
+            // After a partial unlock, the node releases its remaining slots before it queues again.
             let intended = release_intent.is_some_and(|intent| transition.intent(node) == &intent)
                 || transition.was_unlock_intended(name, node)
-                // After a partial unlock, the node releases its remaining slots before it queues
-                // again.
-                || (*transition.intent(node) == Intent::Acquire && self.holds_only_some_slots(&transition.before, node));
+                || (*transition.intent(node) == Intent::Acquire
+                    && self.holds_only_some_slots(&transition.before, node));
             require(intended, || {
                 format!("{node} lost its slot of {name} without a release or an unlock")
             })?;

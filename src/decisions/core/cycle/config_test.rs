@@ -94,8 +94,8 @@ pub fn config_test_failure_verdicts(
 ) -> impl Iterator<Item = Verdict> {
     failures.iter().map(|(unit, output)| {
         let text = format!(
-            "{CONFIG_TEST_FAILURE_PREFIX}{unit} fails: {output}; the service would not start again, so its \
-             restart, its updates and reboots wait: fix the configuration, or add \
+            "{CONFIG_TEST_FAILURE_PREFIX}{unit} fails: {output}; the service would not start \
+             again, so its restart, its updates and reboots wait: fix the configuration, or add \
              \"config {unit}\" to verify.ignore"
         );
         Verdict::new(VerdictCode::ConfigTestFailed, text)

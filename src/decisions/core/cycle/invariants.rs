@@ -321,10 +321,9 @@ pub(crate) fn undrain_follows_drain(before: &State, after: &State) -> InvariantR
         | Phase::Probing { .. }
         | Phase::Queued { .. }
         | Phase::Leaving
-        | Phase::Preflight { .. }
+        | Phase::Preflight { .. } => true,
         // The undrain is complete when the node leaves these phases.
-        | Phase::Returning { .. }
-        | Phase::Releasing { .. } => true,
+        Phase::Returning { .. } | Phase::Releasing { .. } => true,
         Phase::Draining { .. }
         | Phase::Recording { .. }
         | Phase::Applying { .. }

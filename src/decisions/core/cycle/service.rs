@@ -112,10 +112,16 @@ impl LateFailure {
 
     pub(crate) fn verdict(&self, is_rollback_pending: bool) -> Verdict {
         let next = match &self.change {
-_ if is_rollback_pending => "it is about to be rolled back".to_owned(),
-Some(change) => format!("`rebootctl rollback {}` returns to the previous version, and a fixed one is still installed", shell_quote(&change.name)),
-None => "other packages wait until it runs again; `rebootctl rollback` returns to the previous versions".to_owned(),
-};
+            _ if is_rollback_pending => "it is about to be rolled back".to_owned(),
+            Some(change) => format!(
+                "`rebootctl rollback {}` returns to the previous version, and a fixed one is \
+                 still installed",
+                shell_quote(&change.name)
+            ),
+            None => "other packages wait until it runs again; `rebootctl rollback` returns to \
+                     the previous versions"
+                .to_owned(),
+        };
         let text = self.entry.reason.after("since the last update, ").and(format!("; {next}"));
         let text = self
             .others

@@ -271,7 +271,8 @@ mod tests {
                 4 => prop::collection::vec(inner.clone(), 2..4).prop_map(|parts| parts.concat()),
                 1 => prop::collection::vec(inner.clone(), 2..4)
                     .prop_map(|parts| format!("({})", parts.join("|"))),
-                1 => (inner, "[?*+]|\\{1,2\\}").prop_map(|(part, times)| format!("({part}){times}")),
+                1 => (inner, "[?*+]|\\{1,2\\}")
+                    .prop_map(|(part, times)| format!("({part}){times}")),
             ]
         })
     }

@@ -231,9 +231,12 @@ impl BaselineComparison<'_> {
     fn is_other_recorded_listener(&self, socket: &ListeningSocket, owner: &str) -> bool {
         let other =
             required_workload_of_unit(self.record, &socket.unit).filter(|other| other != owner);
-        other.is_some_and(|other| self.record.baseline.iter().any(|fact| {
-            matches!(fact, BaselineFact::Port { port, owner, .. } if *port == socket.port && *owner == other)
-        }))
+        other.is_some_and(|other| {
+            self.record.baseline.iter().any(|fact| {
+                matches!(fact, BaselineFact::Port { port, owner, .. }
+                if *port == socket.port && *owner == other)
+            })
+        })
     }
 
     /// Returns each port of the stopped workload `owner`, with the unit that has taken it, if any.

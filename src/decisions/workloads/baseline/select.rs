@@ -170,10 +170,10 @@ fn port_facts(
 pub fn lasting_services(record: &WorkloadRecord) -> impl Iterator<Item = &RecordedUnit> {
     let transient = UNITS_WITH_TRANSIENT_PORTS.map(str::to_owned);
     record.units.iter().filter(move |unit| {
+        // systemd renames its own sockets from one version to the next.
         unit.program.is_some()
             && required_workload_of_unit(record, &unit.name).is_some()
             && !matches_any_glob(&transient, &unit.name)
-            // systemd renames its own sockets from one version to the next.
             && !unit.name.starts_with("systemd-")
     })
 }

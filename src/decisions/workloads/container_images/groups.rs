@@ -232,7 +232,8 @@ impl ContainerGroup {
         }
         sources.any(|other| other != source).then(|| {
             Obstacle::new(
-                "its containers were created from different Compose files: run `docker compose up -d --force-recreate`",
+                "its containers were created from different Compose files: run `docker compose \
+                 up -d --force-recreate`",
             )
         })
     }

@@ -136,11 +136,18 @@ impl ImagePullReport {
             match pull {
                 ImagePullOutcome::Same => {}
                 ImagePullOutcome::Newer { id, digest, containers } => newer.push(format!(
-                    "{reference} ({engine}): pulled the newer image {}; still using an older one: {}",
+                    "{reference} ({engine}): pulled the newer image {}; still using an older \
+                     one: {}",
                     short_image_id(digest.as_ref().unwrap_or(id)),
-                    containers.iter().map(OutdatedContainer::to_string).collect::<Vec<_>>().join(", ")
+                    containers
+                        .iter()
+                        .map(OutdatedContainer::to_string)
+                        .collect::<Vec<_>>()
+                        .join(", ")
                 )),
-                ImagePullOutcome::NotPulled { why } => not_pulled.push(format!("{reference} ({engine}): {why}")),
+                ImagePullOutcome::NotPulled { why } => {
+                    not_pulled.push(format!("{reference} ({engine}): {why}"));
+                }
             }
         }
         newer.extend(self.newer_tags.iter().cloned());

@@ -46,7 +46,8 @@ impl FleetLockStore {
     ) -> Result<T, LockStoreError> {
         self.http.request_from_hub(HUB_CANARY_URL_PATH, &request).await?.ok_or_else(|| {
             let message = format!(
-                "{} does not support canaries: upgrade the hub, or remove [canary] if this is another FleetLock server",
+                "{} does not support canaries: upgrade the hub, or remove [canary] if this is \
+                 another FleetLock server",
                 self.http.url()
             );
             LockStoreError::Unusable { message }

@@ -186,7 +186,8 @@ fn package_selection_criteria(
             return Err(format!("the versions verified by group {group} are not known"));
         }
         (None, Some(_)) => {
-            return Err("the agent follows a canary group, but the configuration does not: run systemctl reload lockkeeperd"
+            return Err("the agent follows a canary group, but the configuration does not: run \
+                        systemctl reload lockkeeperd"
                 .to_owned());
         }
     };

@@ -105,8 +105,8 @@ fn agent_downgrade_blocker(manager: &dyn PackageManager, plan: &Plan) -> Option<
     let earlier = plan.packages.iter().find(is_own)?.from.as_ref()?;
     manager.is_newer(MIN_VERSION_FOR_ROLLBACK, earlier).then(|| {
         format!(
-            "the update included lockkeeper, whose earlier version {earlier} could not finish the rollback: \
-             downgrade the other packages by hand"
+            "the update included lockkeeper, whose earlier version {earlier} could not finish \
+             the rollback: downgrade the other packages by hand"
         )
     })
 }

@@ -39,7 +39,10 @@ pub(crate) async fn find_forewarnings(
         .await?
         .units_changed_by(plan, FileRole::Library);
     verdicts.extend(edited().filter(|(name, _)| restarted.contains(*name)).map(|(name, file)| {
-        let text = format!("the next update restarts {name}, whose configuration file {file} is newer than its process");
+        let text = format!(
+            "the next update restarts {name}, whose configuration file {file} is newer than its \
+             process"
+        );
         Verdict::new(VerdictCode::StaleRestart, text)
     }));
     Ok(verdicts)

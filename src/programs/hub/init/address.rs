@@ -35,7 +35,10 @@ impl PublicAddress {
             ))
         } else {
             self.port.filter(|port| *port != own).map(|port| {
-                format!("the hub listens on port {own}: forward port {port} to it, or change `listen` in hub.toml")
+                format!(
+                    "the hub listens on port {own}: forward port {port} to it, or change \
+                     `listen` in hub.toml"
+                )
             })
         }
     }

@@ -44,7 +44,10 @@ impl InitReport {
         lines.extend(self.page_fingerprint.iter().map(|hex| {
             let pairs: Vec<_> = hex.as_bytes().chunks(2).map(String::from_utf8_lossy).collect();
             let pairs = pairs.join(":").to_uppercase();
-            format!("Your browser will warn of the self-signed certificate. Its SHA-256 fingerprint is\n{pairs}")
+            format!(
+                "Your browser will warn of the self-signed certificate. Its SHA-256 fingerprint \
+                 is\n{pairs}"
+            )
         }));
         lines.extend(self.page.iter().map(|_| {
             "To act on the page, get a password of your own: lockkeeper-hub grant admin NAME"

@@ -226,8 +226,8 @@ impl Backup {
         });
         let config_text = config_text.filter(|_| read.is_ok() && is_complete).ok_or_else(|| {
             InitError::Refused(format!(
-                "{} is not a whole backup of the hub, and nothing was changed: it is damaged, cut off, \
-                 compressed, or from a newer version",
+                "{} is not a whole backup of the hub, and nothing was changed: it is damaged, \
+                 cut off, compressed, or from a newer version",
                 file.display()
             ))
         })?;

@@ -37,8 +37,13 @@ pub(super) fn list_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Str
 #[must_use]
 pub fn format_status(status: &HubStatus) -> String {
     let mut text = match &status.recovery {
-        None if status.grants_slots => format!("The hub grants slots, and knows {}.\n", counted(status.machines.len(), "machine")),
-        None => "The hub has started after a long pause. It grants slots in a minute, when the agents have reported.\n".to_owned(),
+        None if status.grants_slots => format!(
+            "The hub grants slots, and knows {}.\n",
+            counted(status.machines.len(), "machine")
+        ),
+        None => "The hub has started after a long pause. It grants slots in a minute, when the \
+                 agents have reported.\n"
+            .to_owned(),
         Some(recovery) => {
             let mut text = format!(
                 "The hub has lost data, and has granted no slot since {}.\nHeard from: {}\n",
@@ -49,9 +54,14 @@ pub fn format_status(status: &HubStatus) -> String {
                 let _ = writeln!(text, "Waiting for: {}", list_names(&recovery.awaited));
             }
             if recovery.unknown > 0 {
-                let _ = writeln!(text, "Waiting for: {} that it has no record of", counted(recovery.unknown, "machine"));
+                let _ = writeln!(
+                    text,
+                    "Waiting for: {} that it has no record of",
+                    counted(recovery.unknown, "machine")
+                );
             }
-            text + "If no missing machine is in an update or has failed one, `lockkeeper-hub resume` goes on.\n"
+            text + "If no missing machine is in an update or has failed one, `lockkeeper-hub \
+                    resume` goes on.\n"
         }
     };
     if let Some(url) = &status.next_address {

@@ -71,12 +71,16 @@ async fn add_named(
         versions.push(match (offered, version) {
             (Some(offered), _) => offered,
             (None, Some(version)) => {
-                eprintln!("note: no such update is known here, so check the spelling: {}", sanitize_to_one_line(typed));
+                eprintln!(
+                    "note: no such update is known here, so check the spelling: {}",
+                    sanitize_to_one_line(typed)
+                );
                 NamedVersion::new(name, version)
             }
             (None, None) => {
                 return Err(CliError::Failed(format!(
-                    "no update of {name:?} is known here, and nothing was changed: name it as NAME=VERSION"
+                    "no update of {name:?} is known here, and nothing was changed: name it as \
+                     NAME=VERSION"
                 )));
             }
         });

@@ -121,11 +121,15 @@ impl LockedCommandSession<'_> {
                     "cannot tell whether the machine is going down: {}",
                     format_error_chain(&error)
                 ))
-                .with_note("it counts as out of service until it has rebooted, or until `rebootctl cancel`")
+                .with_note(
+                    "it counts as out of service until it has rebooted, or until `rebootctl \
+                     cancel`",
+                )
             })?;
         if going_down {
             self.progress.print_if_changed(
-                "the machine is going down, and counts as out of service until it is back and healthy",
+                "the machine is going down, and counts as out of service until it is back and \
+                 healthy",
             );
             return Ok(());
         }

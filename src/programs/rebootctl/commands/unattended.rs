@@ -135,8 +135,9 @@ fn is_migrated_config_current(file: &Path, toml: &str) -> Result<bool, CliError>
     let why = match fs::read_to_string(file) {
         Ok(text) if text == toml => return Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Ok(_) => "already exists with different content, so nothing was changed: move any edits of yours into a \
-            file such as 50-own.toml beside it, remove it, run this again, and reload lockkeeperd"
+        Ok(_) => "already exists with different content, so nothing was changed: move any edits \
+                  of yours into a file such as 50-own.toml beside it, remove it, run this again, \
+                  and reload lockkeeperd"
             .to_owned(),
         Err(error) => format!("cannot be read: {error}"),
     };
@@ -227,13 +228,16 @@ fn format_unattended_upgrades_status(document: &UnattendedMigrationOutput) -> St
     }
     let refusal = document.not_switched_over.as_ref();
     let mut text = refusal.map_or_else(String::new, |why| format!("Not switched over: {why}.\n"));
-    text.push_str(match (document.still_on, document.is_strategy_off || document.drop_in.is_none()) {
-        (false, _) => "unattended-upgrades does not run here.\n",
-        (true, true) => "unattended-upgrades continues to install updates here, as before.\n",
-        (true, false) => {
-            "unattended-upgrades continues to run alongside lockkeeper, without a slot, a window or a \
-                rollback: run this with --switch-over once you are satisfied with the settings above.\n"
-        }
-    });
+    text.push_str(
+        match (document.still_on, document.is_strategy_off || document.drop_in.is_none()) {
+            (false, _) => "unattended-upgrades does not run here.\n",
+            (true, true) => "unattended-upgrades continues to install updates here, as before.\n",
+            (true, false) => {
+                "unattended-upgrades continues to run alongside lockkeeper, without a slot, a \
+                 window or a rollback: run this with --switch-over once you are satisfied with \
+                 the settings above.\n"
+            }
+        },
+    );
     text
 }

@@ -96,12 +96,14 @@ fn parse_etcd_v2_response(
     }
     match serde_json::from_slice(body) {
         Ok(EtcdV2Error { error_code: ETCD_V2_KEY_NOT_FOUND, .. }) => Ok(BTreeMap::new()),
-        Ok(EtcdV2Error { error_code, message }) => Err(format!("etcd returned an error: {message} ({error_code})")),
-        Err(_) if status == StatusCode::NOT_FOUND => Err(
-            "does not serve etcd's v2 API, in which locksmith keeps its lock: start that etcd with \
-             --enable-v2 (3.6 and later cannot)"
-                .to_owned(),
-        ),
+        Ok(EtcdV2Error { error_code, message }) => {
+            Err(format!("etcd returned an error: {message} ({error_code})"))
+        }
+        Err(_) if status == StatusCode::NOT_FOUND => {
+            Err("does not serve etcd's v2 API, in which locksmith keeps its lock: start that \
+             etcd with --enable-v2 (3.6 and later cannot)"
+                .to_owned())
+        }
         Err(_) => Err(format!("unexpected HTTP status {status}")),
     }
 }

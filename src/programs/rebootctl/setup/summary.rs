@@ -65,9 +65,15 @@ pub(super) fn describe_settings(config: &LoadedConfig) -> String {
         Strategy::FleetLock => in_fleet(&settings.fleet_lock.url),
     };
     let reboots = match settings.reboot.when {
-        RebootTimes::Window => "in the window, if an update needs it (`--reboot never` leaves that to you)".to_owned(),
-        RebootTimes::Manual => "never by itself: run `rebootctl reboot` when one is pending (`--reboot sun` schedules them)".to_owned(),
-        RebootTimes::Calendar(_) => format!("{}, if an update needs it", describe_reboot_times(config)),
+        RebootTimes::Window => "in the window, if an update needs it (`--reboot never` leaves \
+                                that to you)"
+            .to_owned(),
+        RebootTimes::Manual => "never by itself: run `rebootctl reboot` when one is pending \
+                                (`--reboot sun` schedules them)"
+            .to_owned(),
+        RebootTimes::Calendar(_) => {
+            format!("{}, if an update needs it", describe_reboot_times(config))
+        }
     };
     let alarms = match settings.strategy {
         Strategy::FleetLock => {
@@ -119,8 +125,10 @@ pub(super) fn describe_containers(outlook: &RebootOutlook, settings: &Settings) 
     }
     (count > 0).then(|| {
         format!(
-            "Found {}. Containers come back after a reboot, but their images are not \
-             updated: set containers.update for that (/usr/share/doc/lockkeeper/docs/container-images.md).\n", counted(count, "running container")
+            "Found {}. Containers come back after a reboot, but their images are not updated: \
+             set containers.update for that \
+             (/usr/share/doc/lockkeeper/docs/container-images.md).\n",
+            counted(count, "running container")
         )
     })
 }

@@ -222,8 +222,8 @@ impl DebDataTarWriter<'_> {
             FileKind::File { size } => *size,
         };
         let inode = (entry.stamp.inode, entry.stamp.ctime);
+        // dpkg does not create hard links to conffiles.
         if let Some((first, first_location)) = self.by_stamp.get(&inode)
-            // dpkg does not create hard links to conffiles.
             && !location.starts_with("/etc/")
             && !first_location.starts_with("/etc/")
         {

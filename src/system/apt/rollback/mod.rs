@@ -238,7 +238,8 @@ fn find_changed_unsaved_packages(
     let all =
         changed.chain(removed).zip(rollback_plan.packages.iter().chain(&rollback_plan.removed));
     let lost = all.filter(|(now, RollbackEntry { method: how, .. })| {
-        matches!(how, RestoreMethod::Missing { version, .. } if now.is_none_or(|now| now.version != *version))
+        matches!(how, RestoreMethod::Missing { version, .. }
+            if now.is_none_or(|now| now.version != *version))
     });
     lost.map(|(_, earlier)| earlier.name.clone()).collect()
 }

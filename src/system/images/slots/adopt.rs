@@ -44,7 +44,8 @@ impl ImageSlots {
         lines.push(format!("  the initrd of the running kernel is recreated ({tool})"));
         if self.has_grub() {
             lines.push(format!(
-                "  {GRUB_DROP_IN_PATH} is written: GRUB_DEFAULT=saved; the default entry stays what it is"
+                "  {GRUB_DROP_IN_PATH} is written: GRUB_DEFAULT=saved; the default entry stays \
+                 what it is"
             ));
             lines.push("  GRUB's menu is recreated (update-grub)".to_owned());
         }
@@ -56,7 +57,8 @@ impl ImageSlots {
             lines.push(note.to_owned());
         }
         lines.push(
-            "Run `rebootctl slots adopt --yes` to make these changes; `rebootctl slots abandon` reverts them."
+            "Run `rebootctl slots adopt --yes` to make these changes; `rebootctl slots abandon` \
+             reverts them."
                 .to_owned(),
         );
         Ok(lines.join("\n"))

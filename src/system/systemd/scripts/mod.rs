@@ -101,7 +101,8 @@ impl fmt::Display for ScriptExit {
                 )
             }
             Self::ExecFailed => f.write_str(
-                "cannot be executed (look for a noexec mount, or a program built for another system)",
+                "cannot be executed (look for a noexec mount, or a program built for another \
+                 system)",
             ),
             Self::Stopped => f.write_str("was stopped"),
         }

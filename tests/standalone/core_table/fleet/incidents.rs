@@ -108,7 +108,9 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
     web_group(&mut fleet).slots.more_halts = vec![halt("an admin on b", NOON), halt("b", NOON)];
     let others = [
         format!("A cycle failed on b. {resume} --group=web"),
-        "Updates of group web are halted by an admin on b. To let the updates go on, run as an administrator: rebootctl resume --group=web".to_owned(),
+        "Updates of group web are halted by an admin on b. To let the updates go on, run as an \
+         administrator: rebootctl resume --group=web"
+            .to_owned(),
     ];
     assert_eq!(told(&fleet)[1..], others);
 

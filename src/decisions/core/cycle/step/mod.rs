@@ -164,13 +164,15 @@ impl<'a> StateMachine<'a> {
 
     fn handle_admin_request(&mut self, request: AdminRequest) {
         let refusal = match request {
-            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } => self.policy.mode.refusal(
-                "strategy is \"off\", so lockkeeper never reboots this machine: set another strategy, \
-                 or use `systemctl reboot`",
-            ),
+            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } => {
+                self.policy.mode.refusal(
+                    "strategy is \"off\", so lockkeeper never reboots this machine: set another \
+                     strategy, or use `systemctl reboot`",
+                )
+            }
             AdminRequest::Apply => self.policy.mode.refusal(
-                "strategy is \"off\", so lockkeeper never installs anything on this machine: set another \
-                 strategy",
+                "strategy is \"off\", so lockkeeper never installs anything on this machine: set \
+                 another strategy",
             ),
             AdminRequest::Check | AdminRequest::Cancel => None,
         };
@@ -189,17 +191,22 @@ impl<'a> StateMachine<'a> {
             AdminRequest::Apply if self.state.phase.job_holding_slot().is_some() => {
                 self.ignore_event("a cycle is in progress: see `rebootctl explain`");
             }
-            AdminRequest::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore_event(
-                "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl cancel` cancels it",
-            ),
-            AdminRequest::Apply if gate::is_staged_plan_held(&self.state) => self.ignore_event(LATE_FAILURE_FIRST),
+            AdminRequest::Apply if gate::pending_rollback(&self.state).is_some() => self
+                .ignore_event(
+                    "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl \
+                     cancel` cancels it",
+                ),
+            AdminRequest::Apply if gate::is_staged_plan_held(&self.state) => {
+                self.ignore_event(LATE_FAILURE_FIRST);
+            }
             AdminRequest::Apply if !self.state.named_packages().is_empty() => {
                 self.ignore_event(NAMED_PACKAGES_FIRST);
             }
             AdminRequest::Apply if !gate::has_work_to_apply(&self.state, self.policy) => {
-let is_deferred = self.state.reboot_since.is_some() && self.state.reboot_deferral.is_some();
-self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY });
-}
+                let is_deferred =
+                    self.state.reboot_since.is_some() && self.state.reboot_deferral.is_some();
+                self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY });
+            }
             AdminRequest::Apply => {
                 self.state.immediate_apply_since = Some(self.now.wall);
                 self.track_new_request();
@@ -339,9 +346,11 @@ self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY })
         if aborts == 1 {
             return self.delay_next_cycle(delay, why);
         }
-        let text = why.text.clone().and(format!( "; the machine was drained again, but the cycle could not complete: retrying after {}, or run \
-                `rebootctl check` to retry sooner",
-            crate::text::format_duration(delay, crate::text::DurationPrecision::OneUnit) ));
+        let text = why.text.clone().and(format!(
+            "; the machine was drained again, but the cycle could not complete: retrying after \
+             {}, or run `rebootctl check` to retry sooner",
+            crate::text::format_duration(delay, crate::text::DurationPrecision::OneUnit)
+        ));
         self.delay_next_cycle(delay, Verdict { text, ..why });
     }
 

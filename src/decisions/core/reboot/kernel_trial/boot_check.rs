@@ -93,8 +93,8 @@ pub fn find_boot_refusal(release: &str, files: &KernelFiles) -> Option<String> {
     let problems: Vec<String> = root.into_iter().chain(modules).collect();
     (!problems.is_empty()).then(|| {
         format!(
-            "kernel {release}{REFUSAL_MARKER}{}; reboots wait until that is repaired \
-             (install the kernel's module packages, or run `dpkg-reconfigure linux-image-{release}` to \
+            "kernel {release}{REFUSAL_MARKER}{}; reboots wait until that is repaired (install \
+             the kernel's module packages, or run `dpkg-reconfigure linux-image-{release}` to \
              build its DKMS modules and initrd again)",
             problems.join(", and ")
         )

@@ -383,7 +383,8 @@ impl KernelTrial {
             }
             TrialStage::Armed { .. } if facts.one_shot == OneShot::Trial => self.failed(
                 facts,
-                "the boot loader did not start it; if it never can, set reboot.kernel_trial = false",
+                "the boot loader did not start it; if it never can, set reboot.kernel_trial = \
+                 false",
             ),
             TrialStage::Armed { .. } | TrialStage::Running => {
                 self.failed(facts, &facts.boot_failure)

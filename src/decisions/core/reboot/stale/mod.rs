@@ -182,8 +182,12 @@ impl StaleUnitsReport {
         let names_with_reasons = |action| {
             units_with(action).map(|unit| format!("{} ({})", unit.name, unit.why)).collect()
         };
-        let due = join(names(StaleUnitAction::Restart).chain(names(StaleUnitAction::Reexecute)).collect()).map(|names| {
-            let text = "these services still use replaced files, and will be restarted with the next update";
+        let due = join(
+            names(StaleUnitAction::Restart).chain(names(StaleUnitAction::Reexecute)).collect(),
+        )
+        .map(|names| {
+            let text = "these services still use replaced files, and will be restarted with the \
+                        next update";
             Verdict::new(VerdictCode::StaleRestart, format!("{text}: {names}"))
         });
         let reboot = join(names_with_reasons(StaleUnitAction::Reboot)).map(|names| {
