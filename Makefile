@@ -100,7 +100,7 @@ uninstall:
 
 ## check: formatting and lints
 check: needs-check
-	cargo fmt --check
+	scripts/check-format
 	scripts/lint-scripts
 	cargo clippy --all-targets --locked -- -D warnings
 
