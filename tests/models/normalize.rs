@@ -5,6 +5,7 @@
 use std::rc::Rc;
 
 use lockkeeper_core::{
+    cycle::failure::{Failure, FailureStage},
     cycle::{
         effect::{Effect, EffectId},
         state::{Job, NextAttempt, Phase, PhaseEffectStatus, PreparationTask, State},
@@ -164,8 +165,15 @@ fn normalize_task(task: &mut PhaseEffectStatus, now: MonotonicTime) {
 }
 
 fn normalize_phase(phase: &mut Phase) {
-    if let Some(undone) = job_mut(phase).and_then(|job| job.rollback_result.as_mut()) {
-        undone.reason = Reason::default();
+    if let Some(Failure {
+        stage:
+            FailureStage::RolledBack { first, .. }
+            | FailureStage::NotRolledBack { first }
+            | FailureStage::Cleared { first },
+        ..
+    }) = job_mut(phase).and_then(|job| job.failure.as_mut())
+    {
+        first.reason = Reason::default();
     }
     match phase {
         // These fields affect decisions only in combination with times, which are normalized away.
@@ -229,7 +237,9 @@ pub fn normalize_boot_numbers(node: &mut Node) {
     if let Phase::Rebooting { boot, .. } = &mut state.phase {
         mark_as_earlier(boot);
     }
-    if let Some(boot) = job_mut(&mut state.phase).and_then(|job| job.failed_kernel_boot.as_mut()) {
+    if let Some(boot) =
+        job_mut(&mut state.phase).and_then(|job| job.failure.as_mut()?.kernel_boot.as_mut())
+    {
         mark_as_earlier(boot);
     }
 }

@@ -7,3 +7,4 @@ mod core_cases;
 mod core_table;
 mod fuzzing;
 mod released;
+mod stored_jobs;

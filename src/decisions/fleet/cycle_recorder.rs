@@ -169,7 +169,7 @@ impl OpenCycle {
             };
             return;
         };
-        let rollback = job.rollback_result.as_ref();
+
         let is_requested_rollback = job.is_rollback() && entry.reason.is_empty();
         entry.outcome = match ended {
             CycleOutcome::Aborted => LoggedOutcome::Aborted,
@@ -182,7 +182,7 @@ impl OpenCycle {
             }
             CycleOutcome::Done => LoggedOutcome::Done,
         };
-        if rollback.is_some_and(|rollback| !rollback.complete) {
+        if job.first_failure().is_some() && !job.is_rolled_back() {
             entry.reason = entry.reason.clone().and("; the rollback was not complete");
         } else if matches!(entry.outcome, LoggedOutcome::Done | LoggedOutcome::Failed)
             && !entry.reason.is_empty()

@@ -70,7 +70,7 @@ impl CycleTimingHistory {
             && job.plan.is_some()
         {
             let is_final = job.is_rollback()
-                || job.rollback_result.is_some()
+                || job.first_failure().is_some()
                 || job.converts.is_some()
                 || job.kind.restarts() == Restarts::Machine;
             next.reversible =
@@ -88,7 +88,7 @@ impl CycleTimingHistory {
         {
             let describe = || describe_job_packages_or_reason(state, job);
             let (_, subject) = next.running.get_or_insert_with(|| (now, describe()));
-            if job.follows.is_some() && job.rollback_result.is_some() {
+            if job.follows.is_some() && job.first_failure().is_some() {
                 // The jobs before it have not been rolled back.
                 *subject = describe();
             }

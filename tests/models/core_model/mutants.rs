@@ -224,10 +224,8 @@ fn detects_failure_that_does_not_halt_the_group() {
 fn detects_slot_released_after_rollback_before_the_group_is_halted() {
     let mutant = with_step(|state, policy, now, event| {
         let mut state = state.clone();
-        if let Phase::Confirming { job } = &mut state.phase
-            && let Some(undone) = &mut job.rollback_result
-        {
-            undone.halted = true;
+        if let Phase::Confirming { job } = &mut state.phase {
+            job.note_halt_written();
         }
         step_without_quarantine(&state, policy, now, event)
     });

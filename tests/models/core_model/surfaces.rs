@@ -59,8 +59,14 @@ fn observe(world: &World, setup: &WorldConfig) -> (Fleet, Vec<OwnMachine>) {
         |n: usize| own_machine(&world.nodes[n].agent.state, world.policy(setup, n), world.now(n));
     let mut machines: Vec<_> = nodes.clone().map(read).collect();
     // The model has forgotten who has set its one halt.
-    let has_halted =
-        |n: &usize| world.nodes[*n].agent.state.phase.job().is_some_and(|job| job.has_halted);
+    let has_halted = |n: &usize| {
+        world.nodes[*n]
+            .agent
+            .state
+            .phase
+            .job()
+            .is_some_and(lockkeeper_core::cycle::state::Job::has_sent_halt)
+    };
     let by = nodes.into_iter().find(has_halted).map_or("another".to_owned(), node_name);
     let mut view = LockGroupView { slots: world.slots.clone(), ..LockGroupView::default() };
     view.slots.halt = view.slots.halt.map(|halt| GroupHalt { by: by.as_str().into(), ..halt });

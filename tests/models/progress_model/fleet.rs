@@ -207,7 +207,7 @@ impl Fleet {
             }
             Effect::Restore => EffectOutcome::Restored(Vec::new()),
             Effect::Verify(_) => EffectOutcome::Verified(
-                host.verify(state.phase.job().is_some_and(|job| job.rollback_result.is_some())),
+                host.verify(state.phase.job().is_some_and(|job| job.first_failure().is_some())),
             ),
             Effect::Confirm(_) => EffectOutcome::Confirmed,
             Effect::Undrain => EffectOutcome::Undrained,

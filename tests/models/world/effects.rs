@@ -79,7 +79,11 @@ impl World {
             Effect::Release => {
                 // One halt stands for those of all nodes.
                 let has_halted = |node: &&Rc<Node>| {
-                    node.agent.state.phase.job().is_some_and(|job| job.has_halted)
+                    node.agent
+                        .state
+                        .phase
+                        .job()
+                        .is_some_and(lockkeeper_core::cycle::state::Job::has_sent_halt)
                 };
                 let is_only_own = self.nodes.iter().filter(has_halted).count() == 1;
                 if is_only_own

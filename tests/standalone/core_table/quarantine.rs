@@ -8,6 +8,7 @@ use lockkeeper_core::{
     cycle::{
         event::{EffectOutcome, Event},
         explain::explain_agent_state,
+        failure::Failure,
         policy::Policy,
         quarantine::{Blame, QuarantineReceipt},
         recovery::{Recovery, WayOut},
@@ -363,7 +364,10 @@ fn a_newer_version_of_the_suspect_is_the_way_out_after_a_data_step() {
         let entry = &mut state.quarantine.fleet.entries[0];
         entry.versions.iter_mut().for_each(|own| own.packages = vec![suspect.to_owned()]);
         let job = Job {
-            blame: Some(Blame { entry: entry.id.clone(), ..Blame::default() }),
+            failure: Some(Failure {
+                blame: Some(Blame { entry: entry.id.clone(), ..Blame::default() }),
+                ..Failure::default()
+            }),
             converts: Some("its files".to_owned()),
             ..job(Some(plan(1).id))
         };

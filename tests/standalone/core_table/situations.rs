@@ -7,11 +7,11 @@ use lockkeeper_core::{
     change::ChangeKind,
     cycle::{
         effect::EffectId,
+        failure::{Failure, FailureStage},
         policy::{Mode, Policy},
         state::{
             CycleOutcome, CycleStartDelay, DeniedPlan, FailedCycle, FailureCause, Job, JobPurpose,
-            Phase, PhaseEffectStatus, PreparationTask, RebootRequest, RollbackResult, StagedPlan,
-            State,
+            Phase, PhaseEffectStatus, PreparationTask, RebootRequest, StagedPlan, State,
         },
         verdict::{Verdict, VerdictCode},
     },
@@ -144,16 +144,9 @@ fn undoing(halted: bool, orders: u32) -> Phase {
 }
 
 fn rolled_back_job(complete: bool, halted: bool) -> Job {
-    let reason = "web.service is failed".to_owned();
-    Job {
-        rollback_result: Some(RollbackResult {
-            cause: FailureCause::Health,
-            reason: reason.into(),
-            complete,
-            halted,
-        }),
-        ..update_job()
-    }
+    let mut job = update_job();
+    job.note_rollback(FailureCause::Health, &"web.service is failed".into(), complete, halted);
+    job
 }
 
 fn failed(cause: FailureCause, halted: bool, healthy_since: Option<u64>) -> Phase {
@@ -607,8 +600,11 @@ fn failure_rows() -> Vec<Situation> {
     });
     overdue.entered = now(NIGHT - 600, NOW_MONO_MS - 600_000);
     let mut same = overdue.clone();
-    if let Phase::Verifying { job, .. } = &mut same.phase {
-        job.missing = vec!["web.service".to_owned()];
+    if let Phase::Verifying { job, .. } = &mut same.phase
+        && let Some(Failure { stage: FailureStage::RolledBack { unchanged, .. }, .. }) =
+            &mut job.failure
+    {
+        unchanged.push("web.service".to_owned());
     }
     same.reboots.last = Some(CompletedReboot { boot: boot(1), at: same.entered });
     let releasing = |job, ended| in_phase(Phase::Releasing { job, ended });

@@ -44,7 +44,7 @@ impl ConfigTestScope {
     }
 
     fn for_job(job: &Job, plan: Option<&Plan>, reboot_due: bool) -> Self {
-        let rolls_back = job.is_rollback() || job.rollback_result.is_some();
+        let rolls_back = job.is_rollback() || job.first_failure().is_some();
         let plan_reboots =
             plan.is_some_and(|plan| plan.packages.iter().any(PackageChange::likely_needs_reboot));
         if rolls_back || job.recovers_from.is_some() || job.run_command_caller().is_some() {
@@ -122,7 +122,7 @@ mod tests {
     use crate::{
         cycle::{
             command::RunCommandCallerId,
-            state::{FailedCycle, FailureCause, JobPurpose, RollbackResult},
+            state::{FailedCycle, FailureCause, JobPurpose},
         },
         packages::plan::testing::sample_update_plan,
     };
@@ -136,7 +136,8 @@ mod tests {
         let (tool, libc) = (sample_update_plan(&["curl"]), sample_update_plan(&["libc6"]));
         let update = || Job { plan: Some(tool.id.clone()), ..Job::default() };
         let (cause, reason) = (FailureCause::Health, || "".into());
-        let rolled_back = RollbackResult { cause, reason: reason(), complete: true, halted: true };
+        let mut rolled_back = update();
+        rolled_back.note_rollback(cause, &reason(), true, true);
         let failed = Box::new(FailedCycle { job: update(), cause, reason: reason() });
         let command = JobPurpose::Command(RunCommandCallerId("admin".to_owned()));
         let scope = ConfigTestScope::for_job;
@@ -153,7 +154,7 @@ mod tests {
         }
         for job in [
             Job { purpose: JobPurpose::Rollback, ..update() },
-            Job { rollback_result: Some(rolled_back), ..update() },
+            rolled_back,
             Job { recovers_from: Some(failed), ..update() },
             Job { purpose: command, ..Job::default() },
         ] {

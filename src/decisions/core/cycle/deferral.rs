@@ -128,7 +128,7 @@ pub fn schedule_of_pending_work<'a>(
 
 /// Returns whether the running cycle of `job` has to go on without its reboot.
 pub(crate) fn is_reboot_deferred(state: &State, policy: &Policy, now: Now, job: &Job) -> bool {
-    let is_exempt = job.always_reboot || job.must_reboot || job.failed_kernel_boot.is_some();
+    let is_exempt = job.always_reboot || job.must_reboot || job.failed_kernel_boot().is_some();
     let is_scheduled = match &policy.reboots {
         RebootSchedule::WithUpdates => true,
         RebootSchedule::Own(own) => own.allows_maintenance_at(now.wall),

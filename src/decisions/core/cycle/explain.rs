@@ -236,7 +236,7 @@ fn describe_way_out_of_failure(
     let group = if halted { "is halted" } else { "is being halted" };
     let repair = match gate::failed_plan_to_roll_back(state) {
         _ if cause == FailureCause::Reboot => "reboot this machine with `systemctl reboot`",
-        Some(_) if job.converts.is_none() && job.rollback_result.is_some() => {
+        Some(_) if job.converts.is_none() && job.first_failure().is_some() => {
             "repair this machine, try `rebootctl rollback` again if it is still needed"
         }
         Some(_) if job.converts.is_none() => &format!("repair this machine {ROLLBACK_OFFER}"),
@@ -253,7 +253,7 @@ fn describe_way_out_of_failure(
         "; or run `rebootctl accept` to keep it as it is"
     };
     let advice = format!("{repair}, {then}{accept}");
-    let converts = job.converts.as_ref().filter(|_| job.rollback_result.is_none());
+    let converts = job.converts.as_ref().filter(|_| job.first_failure().is_none());
     let converts = converts.map(|step| format!("{step}, so it is not rolled back; "));
     format!("{}{SLOT_IS_KEPT} and the group {group} ({advice})", converts.unwrap_or_default())
 }

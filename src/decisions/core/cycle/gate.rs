@@ -6,7 +6,7 @@ use super::{
     policy::{Mode, Policy, RebootSchedule},
     request::{RequestOutcome, RequestStatus},
     rollback::RollbackRequest,
-    state::{Job, JobPurpose, Phase, State},
+    state::{FailureCause, Job, JobPurpose, Phase, State},
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
@@ -178,8 +178,8 @@ pub fn rollback_refusal(state: &State) -> Option<&'static str> {
 #[must_use]
 pub fn failed_plan_to_roll_back(state: &State) -> Option<&PlanId> {
     let Phase::Failed { job, cause, .. } = &state.phase else { return None };
-    let is_undone = job.rollback_result.as_ref().is_some_and(|undone| undone.complete);
-    job.plan.as_ref().filter(|_| !is_undone && *cause != super::job::FailureCause::Reboot)
+
+    job.plan.as_ref().filter(|_| !job.is_rolled_back() && *cause != FailureCause::Reboot)
 }
 
 /// Returns whether an administrator's request still waits for a cycle.
@@ -286,10 +286,10 @@ pub(crate) fn blocks_other_group(state: &State, node: &str) -> bool {
 
 /// Returns whether a halt for the failure of `job` ends once the machine is back in service.
 pub(crate) fn is_halt_temporary(job: &Job, policy: &Policy) -> bool {
-    match (&job.blame, &job.rollback_result) {
+    match (job.blame(), job.first_failure()) {
         // Its caller would go on to the next machine.
         _ if job.run_command_caller().is_some() => false,
-        _ if job.is_cleared || job.is_rollback() => policy.continues_after_rollback,
+        _ if job.is_cleared() || job.is_rollback() => policy.continues_after_rollback,
         (Some(blame), _) => blame.is_contained,
         // Otherwise, nothing keeps the other machines from what has failed here.
         (None, undone) => job.plan.is_none() && undone.is_none(),
@@ -299,7 +299,7 @@ pub(crate) fn is_halt_temporary(job: &Job, policy: &Policy) -> bool {
 /// Returns whether the machine ends its own halt before it releases its slot.
 #[must_use]
 pub fn ends_own_halt(state: &State, policy: &Policy) -> bool {
-    matches!(&state.phase, Phase::Releasing { job, .. } if job.has_halted && is_halt_temporary(job, policy))
+    matches!(&state.phase, Phase::Releasing { job, .. } if job.has_sent_halt() && is_halt_temporary(job, policy))
 }
 
 /// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
@@ -402,12 +402,12 @@ pub fn needs_package_repair_step(state: &State, job: &Job) -> bool {
 }
 
 /// Returns whether a failure of `job` is rolled back automatically.
-pub(crate) fn can_roll_back(policy: &Policy, job: &Job, cause: super::job::FailureCause) -> bool {
+pub(crate) fn can_roll_back(policy: &Policy, job: &Job, cause: FailureCause) -> bool {
     policy.rolls_back(job.kind)
         && job.plan.is_some()
         && job.converts.is_none()
-        && job.rollback_result.is_none()
-        && cause != super::job::FailureCause::Reboot
+        && job.first_failure().is_none()
+        && cause != FailureCause::Reboot
 }
 
 /// Applies the reboot rate limit to `job`. An administrator's requests are exempt. So are the return

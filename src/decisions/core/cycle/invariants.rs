@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::{
     deferral,
     effect::Effect,
+    failure::Halt,
     gate,
     policy::Policy,
     state::{CycleOutcome, Job, Phase, PreparationTask, State},
@@ -243,7 +244,7 @@ pub(crate) fn apply_is_never_cancelled(
 /// rolled back on request. The exception is the return to new versions that were healthier than the old.
 pub(crate) fn denied_plan_is_never_applied(step: &Step, before: &State) -> InvariantResult {
     let job = step.state.phase.job_holding_slot();
-    if job.is_some_and(|job| job.is_contained() && job.rollback_result.is_some()) {
+    if job.is_some_and(|job| job.is_contained() && job.first_failure().is_some()) {
         return Ok(());
     }
     let rolls_back = job.is_some_and(Job::is_rollback);
@@ -290,20 +291,15 @@ pub(crate) fn rollback_requires_failure_or_request(step: &Step) -> InvariantResu
         return invariant_violation_error(invariant, format!("{} has not failed", plan.short()));
     }
     let already_attempted =
-        step.state.phase.job_holding_slot().is_some_and(|job| job.rollback_result.is_some());
+        step.state.phase.job_holding_slot().is_some_and(|job| job.first_failure().is_some());
     if rollback.is_some() && already_attempted {
         return invariant_violation_error(invariant, "the plan is rolled back twice");
     }
     match &step.state.phase {
         Phase::Returning { job, ended } | Phase::Releasing { job, ended } => {
-            let complete_and_halted =
-                job.rollback_result.as_ref().map(|undone| (undone.complete, undone.halted));
-            let consistent = match complete_and_halted {
-                None => *ended != CycleOutcome::RolledBack,
-                Some((complete, halted)) => {
-                    halted && (complete == (*ended == CycleOutcome::RolledBack))
-                }
-            };
+            let is_halt_due = job.first_failure().is_some() && job.halt() == Some(Halt::Needed);
+            let consistent =
+                !is_halt_due && job.is_rolled_back() == (*ended == CycleOutcome::RolledBack);
             let details =
                 "the cycle's outcome contradicts its rollback, or the group is not halted";
             if consistent { Ok(()) } else { invariant_violation_error(invariant, details) }

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::job::{CycleOutcome, FailureCause, Job};
+use super::{
+    failure::FailureCause,
+    job::{CycleOutcome, Job},
+};
 use crate::{
     reason::Reason,
     time::{BootId, MonotonicTime},

@@ -62,15 +62,15 @@ impl Recovery {
             Phase::Failed { .. }
                 if job.plan.is_some()
                     && job.converts.is_none()
-                    && job.rollback_result.is_none() =>
+                    && job.first_failure().is_none() =>
             {
                 WayOut::RollBack
             }
             Phase::Failed { .. } if is_newer_version_staged(state, policy, job) => WayOut::Update,
             Phase::Failed { .. } => WayOut::Repair,
             Phase::Undoing { .. } if !job.is_rollback() => WayOut::Itself,
-            _ if job.has_halted
-                || job.blame.is_some()
+            _ if job.has_sent_halt()
+                || job.blame().is_some()
                 || job.recovers_from.is_some()
                 || late.is_some() =>
             {
@@ -78,13 +78,13 @@ impl Recovery {
             }
             _ => return None,
         };
-        let entry = job.blame.as_ref().map(|blame| blame.entry.clone()).or_else(late_entry);
+        let entry = job.blame().map(|blame| blame.entry.clone()).or_else(late_entry);
         Some(Self { way_out, ends_own_halt: gate::is_halt_temporary(job, policy), entry })
     }
 }
 
 fn is_newer_version_staged(state: &State, policy: &Policy, failed: &Job) -> bool {
-    let entry = failed.blame.as_ref().and_then(|blame| state.quarantine.entry(&blame.entry));
+    let entry = failed.blame().and_then(|blame| state.quarantine.entry(&blame.entry));
     let mut suspects =
         entry.iter().flat_map(|entry| &entry.versions).flat_map(|version| &version.packages);
     let is_staged = |name: &String| {

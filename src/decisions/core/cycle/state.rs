@@ -11,7 +11,6 @@ use super::{
     effect::EffectId,
     event::RecheckHint,
     identity::MachineIdentity,
-    job::is_false,
     pending_changes::PendingChanges,
     quarantine::QuarantineMemory,
     request::{InstallRequest, TrackedRequest},
@@ -21,10 +20,8 @@ use super::{
     verdict::Verdict,
 };
 pub use super::{
-    job::{
-        CycleOutcome, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, JobPurpose,
-        RollbackResult,
-    },
+    failure::FailureCause,
+    job::{CycleOutcome, FailedCycle, FailureAcceptance, Job, JobPurpose},
     phase::{Phase, SERVICE_STATUS_DOWN, SERVICE_STATUS_IN_SERVICE},
 };
 use crate::{
@@ -206,7 +203,7 @@ pub struct UpdatePreparation {
     pub next_check: MonotonicTime,
     /// An update check was requested, and none has started since. A check that was already running
     /// does not count: it may have read the archive before the request.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub requested: bool,
     /// The number of update checks started so far. Also seeds the jitter of the check interval.
     pub checks: u64,
@@ -269,7 +266,7 @@ pub struct RebootRequest {
     /// Do not wait for a maintenance window.
     pub now: bool,
     /// Install nothing: the reboot only tests whether all workloads come back.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal: bool,
     /// Set if the request came from the fleet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -283,7 +280,7 @@ pub struct DeniedPlan {
     pub reason: Reason,
     pub at: Timestamp,
     /// The cause was quarantined, so the plan is allowed again once nothing in it is.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub quarantined: bool,
 }
 
@@ -339,7 +336,7 @@ pub struct LastCycle {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted: Option<FailureAcceptance>,
     /// The cycle was a reboot rehearsal, and all workloads came back.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal: bool,
 }
 
@@ -487,7 +484,7 @@ impl State {
     #[must_use]
     pub fn services_on_trial(&self) -> Vec<String> {
         let job =
-            self.phase.job().filter(|job| job.rollback_result.is_none() && !job.is_contained());
+            self.phase.job().filter(|job| job.first_failure().is_none() && !job.is_contained());
         let change = job.and_then(|job| self.change_of(job));
         let is_tried = |batch| {
             change.iter().flat_map(Change::spellings).any(|own| BTreeSet::contains(batch, &own))

@@ -91,7 +91,7 @@ fn omaha_progress_between_phases(old: &Phase, new: &Phase) -> Option<OmahaUpdate
     if old.name() == new.name() || !installs_plan(old) {
         return None;
     }
-    let is_before_rollback = |job: &Job| job.rollback_result.is_none();
+    let is_before_rollback = |job: &Job| job.first_failure().is_none();
     match (old, new) {
         (_, Phase::Failed { job, cause, .. }) if is_before_rollback(job) => {
             Some(OmahaUpdateProgress::Failed(*cause))
@@ -142,10 +142,7 @@ impl OmahaEvent {
 mod tests {
     use jiff::Timestamp;
     use lockkeeper_core::{
-        cycle::{
-            effect::EffectId,
-            state::{RollbackResult, StagedPlan},
-        },
+        cycle::{effect::EffectId, state::StagedPlan},
         packages::plan::{Plan, testing},
         reason::Reason,
         time::{BootId, MonotonicTime, Now},
@@ -179,10 +176,9 @@ mod tests {
     }
 
     fn rolled_back_job() -> Job {
-        let reason = Reason::default();
-        let undone =
-            RollbackResult { cause: FailureCause::Health, reason, complete: true, halted: true };
-        Job { rollback_result: Some(undone), ..sample_update_job() }
+        let mut job = sample_update_job();
+        job.note_rollback(FailureCause::Health, &Reason::default(), true, true);
+        job
     }
 
     fn sample_rebooting_phase(job: Job) -> Phase {

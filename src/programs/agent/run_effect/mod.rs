@@ -11,6 +11,7 @@ use lockkeeper_core::{
         config_test::ConfigTestScope,
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
+        failure::{FailureStage, RollbackScope},
         gate,
         hook::HookPoint,
         policy::Policy,
@@ -207,7 +208,7 @@ impl EffectRunner {
             Effect::Record => Box::pin(record_workloads(context, gate::mends_late_failure(state))),
             Effect::Apply(plan) => Box::pin(install::install_update_plan(context, plan)),
             Effect::RollBack(plan) => {
-                let is_first_attempt = matches!(&state.phase, Phase::Undoing { attempts, job, .. } if *attempts == 1 || job.undoes_all);
+                let is_first_attempt = matches!(&state.phase, Phase::Undoing { attempts, job, .. } if *attempts == 1 || matches!(job.stage(), Some(FailureStage::Found { scope: RollbackScope::All, .. })));
                 Box::pin(install::roll_back_update_plan(context, plan, is_first_attempt))
             }
             Effect::ReadRebootEvidence => Box::pin(query_reboot_needed(context)),
@@ -233,7 +234,7 @@ impl EffectRunner {
             }
             Effect::Verify(plan) => {
                 let rolled_back =
-                    state.phase.job_holding_slot().is_some_and(|job| job.rollback_result.is_some());
+                    state.phase.job_holding_slot().is_some_and(|job| job.first_failure().is_some());
                 let in_failed_phase = matches!(state.phase, Phase::Failed { .. });
                 let accept_rollback = rolled_back || in_failed_phase;
                 Box::pin(verify_health(context, plan, accept_rollback, in_failed_phase))

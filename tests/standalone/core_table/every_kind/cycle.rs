@@ -137,7 +137,7 @@ impl Machine {
                 self.reports.remove(0)
             }),
             Effect::Confirm(plan) => {
-                let is_undone = self.state.phase.job().unwrap().rollback_result.is_some();
+                let is_undone = self.state.phase.job().unwrap().first_failure().is_some();
                 self.offered.take_if(|offered| !is_undone && Some(&offered.id) == plan.as_ref());
                 self.send(Event::LateFailure(None));
                 EffectOutcome::Confirmed

@@ -2,7 +2,7 @@
 
 use lockkeeper_core::{
     cycle::{
-        state::{FailureCause, Phase, RollbackResult, State},
+        state::{FailureCause, Phase, State},
         verdict::{Verdict, VerdictCode},
     },
     quarantine::status::QuarantineStatus,
@@ -177,8 +177,7 @@ fn a_machine_is_down_from_a_failure_that_it_cannot_roll_back_until_it_is_in_serv
     };
     let update = job(Some(plan(0).id));
     let mut rolled_back = update.clone();
-    rolled_back.rollback_result =
-        Some(RollbackResult { cause, reason: reason.clone().into(), complete: true, halted: true });
+    rolled_back.note_rollback(cause, &reason.as_str().into(), true, true);
     let in_phase = |phase| with_running_effect(staged_state(now(NOON, 0)), phase);
     let timeline = &mut CycleTimingHistory::default();
     let states: [(State, bool); 4] = [

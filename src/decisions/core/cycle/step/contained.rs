@@ -3,10 +3,11 @@
 
 use super::StateMachine;
 use crate::cycle::{
+    failure::FirstFailure,
     failure_reason, gate,
     pending_changes::FoundChanges,
     request::RequestOutcome,
-    state::{CycleOutcome, HaltPolicy, Job, JobPurpose, Phase, RollbackResult},
+    state::{CycleOutcome, Job, JobPurpose, Phase},
 };
 
 impl StateMachine<'_> {
@@ -48,11 +49,10 @@ impl StateMachine<'_> {
 
     /// Goes on with the next change after a confirmed `job`, or else ends the cycle.
     pub(super) fn continue_after_confirmation(&mut self, job: Job) {
-        let has_failed = job.rollback_result.is_some()
+        let has_failed = job.failure.is_some()
             || job.accepted.is_some()
-            || job.blame.is_some()
             || job.plan.as_ref().is_some_and(|plan| self.state.denied.contains_key(plan));
-        if job.rollback_result.is_none() {
+        if job.first_failure().is_none() {
             self.state.changes.forget(&job);
         }
         if !has_failed && job.purpose == JobPurpose::Update {
@@ -83,9 +83,9 @@ impl StateMachine<'_> {
     /// Goes on after an installation, which may have been [`Self::return_to_new_versions`].
     pub(super) fn continue_after_contained_change(&mut self, job: Job) {
         self.state.aborted_cycles = 0;
-        self.enter_phase(match job.rollback_result.clone() {
+        self.enter_phase(match job.first_failure().cloned() {
             None => Phase::Restoring { job },
-            Some(RollbackResult { cause, reason, .. }) => {
+            Some(FirstFailure { cause, reason }) => {
                 Phase::Failed { job, cause, reason, halted: false, healthy_since: None }
             }
         });
@@ -113,7 +113,7 @@ impl StateMachine<'_> {
     /// rollback: the new ones have probably converted the data. The machine stays failed.
     pub(super) fn return_to_new_versions(&mut self) {
         let Phase::Failed { job, cause, reason, .. } = &self.state.phase else { return };
-        if job.rollback_result.is_none() || !job.prefers_new_versions {
+        if job.first_failure().is_none() || !job.prefers_new_versions {
             return;
         }
         let reason = failure_reason::join_failure_reasons(
@@ -121,14 +121,8 @@ impl StateMachine<'_> {
             &format!("returned to the new {}", job.kind.noun()),
             &"they were healthy".into(),
         );
-        let rollback_result =
-            Some(RollbackResult { cause: *cause, reason, complete: false, halted: false });
-        let job = Job {
-            rollback_result,
-            halting: HaltPolicy::Always,
-            prefers_new_versions: false,
-            ..job.clone()
-        };
+        let mut job = Job { prefers_new_versions: false, ..job.clone() };
+        job.note_rollback(*cause, &reason, false, false);
         self.enter_phase(Phase::Applying { job, attempts: 0 });
     }
 }

@@ -11,14 +11,12 @@ use crate::{
     change::{Change, ChangeKind},
     cycle::{
         blocker::{self, BlockerProbeResult},
+        failure::{FirstFailure, Halt},
         failure_reason, gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
         quarantine::SuspectEvidence,
         request::RequestOutcome,
-        state::{
-            CycleOutcome, FailureCause, HaltPolicy, Job, JobPurpose, LastCycle, RefusedUpdate,
-            RollbackResult,
-        },
+        state::{CycleOutcome, FailureCause, Job, JobPurpose, LastCycle, RefusedUpdate},
     },
     health::Evidence,
     packages::{
@@ -279,7 +277,7 @@ impl StateMachine<'_> {
                 self.continue_after_contained_change(job);
             }
             EffectOutcome::ApplyRefused(why)
-                if job.is_contained() && job.rollback_result.is_none() =>
+                if job.is_contained() && job.first_failure().is_none() =>
             {
                 self.skip_refused_change(job, attempts, &why);
             }
@@ -372,9 +370,7 @@ impl StateMachine<'_> {
             // Only a refusal of the first attempt proves that the machine is unchanged and has not
             // rebooted.
             EffectOutcome::RollbackImpossible(why)
-                if job.is_rollback()
-                    && job.halting == HaltPolicy::IfRollbackFails
-                    && attempts <= 1 =>
+                if job.is_rollback() && job.halt() == Some(Halt::Spared) && attempts <= 1 =>
             {
                 self.record_rollback_refusal(&job, why);
                 self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
@@ -415,9 +411,8 @@ impl StateMachine<'_> {
         }
         // Do not force a reboot if the administrator's reboot request has already been fulfilled.
         job.always_reboot &= self.state.request.is_some();
-        let halted = halted && (complete || job.halting == HaltPolicy::Always);
-        job.rollback_result =
-            Some(RollbackResult { cause, reason: reason.clone(), complete, halted });
+        job.note_rollback(cause, &reason, complete, halted);
+        let halted = job.halt() != Some(Halt::Needed);
         Some((job, cause, reason, halted))
     }
 
@@ -433,20 +428,19 @@ impl StateMachine<'_> {
     /// Ends the cycle of a healthy node. After a failure, the group must be halted before the lock
     /// slot is released, so a node whose halt is unpublished returns to `Failed` first.
     pub(super) fn return_to_service(&mut self, job: Job) {
-        let ended = match &job.rollback_result {
-            Some(RollbackResult { cause, reason, halted: false, .. }) => {
-                let (cause, reason) = (*cause, reason.clone());
-                return self.enter_phase(Phase::Failed {
-                    job,
-                    cause,
-                    reason,
-                    halted: false,
-                    healthy_since: None,
-                });
-            }
-            Some(RollbackResult { complete: true, .. }) => CycleOutcome::RolledBack,
-            Some(_) | None => CycleOutcome::Done,
-        };
+        if let (Some(FirstFailure { cause, reason }), Some(Halt::Needed)) =
+            (job.first_failure().cloned(), job.halt())
+        {
+            return self.enter_phase(Phase::Failed {
+                job,
+                cause,
+                reason,
+                halted: false,
+                healthy_since: None,
+            });
+        }
+        let ended =
+            if job.is_rolled_back() { CycleOutcome::RolledBack } else { CycleOutcome::Done };
         self.enter_phase(Phase::Returning { job, ended });
     }
 
@@ -492,11 +486,9 @@ impl StateMachine<'_> {
     }
 
     pub(super) fn clear_completed_job(&mut self, job: &Job) {
-        let has_halted = job.halting == HaltPolicy::Always
-            && (job.rollback_result.is_some() || job.blame.is_some());
-        if job.is_contained() && has_halted {
+        if job.is_contained() && job.halt().is_some_and(|halt| halt != Halt::Spared) {
             // A repair may have changed the versions.
-            self.state.preparation.requested |= job.rollback_result.is_none();
+            self.state.preparation.requested |= job.first_failure().is_none();
             // The request must not wait for the other changes until the group is resumed.
             self.state.immediate_apply_since = None;
         }
@@ -508,7 +500,7 @@ impl StateMachine<'_> {
         // date. A denied one stays on offer, and a check finds one that is allowed again.
         let is_allowed = |plan: &PlanId| !self.state.denied.contains_key(plan);
         self.state.preparation.offered.take_if(|plan| is_allowed(plan));
-        let may_be_pending = job.rollback_result.is_some() || job.accepted.is_some();
+        let may_be_pending = job.first_failure().is_some() || job.accepted.is_some();
         if may_be_pending && job.plan.as_ref().is_some_and(is_allowed) {
             self.state.preparation.requested = true;
         }

@@ -132,7 +132,7 @@ impl StateMachine<'_> {
             Phase::Returning { .. } => Some(Effect::Undrain),
             Phase::Releasing { .. } => Some(Effect::Release),
             Phase::Failed { job, reason, halted: false, .. } => {
-                job.has_halted = true;
+                job.failure_mut().has_sent_halt = true;
                 Some(Effect::Halt(GroupHalt {
                     reason: reason.clone(),
                     by: Author::Client(self.policy.name.clone()),

@@ -5,10 +5,11 @@ use super::{StateMachine, phase_from_failed_cycle, quarantine::Suspects};
 use crate::{
     cycle::{
         consequence::{Consequence, OldVersions, Subject, consequence_of},
+        failure::{FailureStage, Halt, RollbackScope},
         failure_reason, gate,
         quarantine::{Blame, SuspectEvidence},
         request::{ROLLBACK_UNFINISHED, RequestOutcome},
-        state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
+        state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, Job, Phase},
         verdict::{Verdict, VerdictCode},
     },
     health::{HealthReport, is_system_unit},
@@ -32,28 +33,25 @@ impl StateMachine<'_> {
         cause: FailureCause,
         reason: impl Into<Reason>,
     ) {
-        let reason = reason.into();
+        let mut reason = reason.into();
         // An overdue reboot may still happen and install the plan, so keep `at_boot` in that case.
         job.at_boot &= cause == FailureCause::Reboot;
         job.recovers_from = None;
-        let is_experiment = cause == FailureCause::Health && !job.is_rollback();
-        let (reason, halted) = match &mut job.rollback_result {
-            None => (reason, false),
-            Some(undone) => {
-                // Store this in the job, so that an unpublished halt is still due after a reboot.
-                undone.halted &= job.halting == HaltPolicy::Always;
-                job.blame.iter_mut().for_each(|blame| blame.evidence = None);
-                let link = if is_experiment && undone.complete {
-                    "the old version fails too"
-                } else {
-                    "failed after the rollback"
-                };
-                (failure_reason::join_failure_reasons(&undone.reason, link, &reason), undone.halted)
-            }
-        };
+        if let Some(first) = job.first_failure() {
+            let is_experiment =
+                job.is_rolled_back() && cause == FailureCause::Health && !job.is_rollback();
+            let link = if is_experiment {
+                "the old version fails too"
+            } else {
+                "failed after the rollback"
+            };
+            reason = failure_reason::join_failure_reasons(&first.reason, link, &reason);
+            job.failure_mut().need_halt();
+        }
+        let halted = job.failure_mut().halt == Halt::Written;
         self.deny_plan(&job, &reason);
         self.disarm_install_request();
-        job.halting = HaltPolicy::Always;
+
         self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
     }
 
@@ -120,61 +118,66 @@ impl StateMachine<'_> {
         self.quarantine_failure(SuspectEvidence::Health, suspects);
     }
 
-    /// Fails the cycle because the node did not become healthy in time, unless this was after a rollback, and
-    /// clears the update.
+    /// Goes on after the machine has not become healthy in time.
     pub(super) fn fail_unhealthy(&mut self, mut job: Job, mut report: HealthReport) {
-        let is_unjudged = job.rollback_result.is_none() && job.blame.is_none();
-        if let Some(failure) = report.owner.take_if(|_| job.is_contained() && is_unjudged) {
-            return self.fail_owner(job, *failure);
-        }
-        let can_undo_more = report.can_undo_more && job.is_contained() && !job.undoes_all;
-        if let Some(undone) = job.rollback_result.take_if(|undone| undone.complete && can_undo_more)
+        let stage = job.stage().cloned();
+        if let Some(FailureStage::RolledBack { first, unchanged, scope: RollbackScope::Suspects }) =
+            stage.clone()
+            && report.can_undo_more
+            && job.is_contained()
         {
-            return self.begin_undoing(
-                Job { undoes_all: true, ..job },
-                undone.cause,
-                undone.reason,
-                undone.halted,
-            );
-        }
-        job.adopt_earlier_updates(&report);
-        let is_kernel_on_trial = matches!(report.kernel, Some(KernelTrialStatus::Running { .. }));
-        if is_kernel_on_trial {
-            self.note_failed_kernel(&mut job);
+            let failure = job.failure_mut();
+            failure.stage = FailureStage::Found { unchanged, scope: RollbackScope::All };
+            let halted = failure.halt != Halt::Needed;
+            return self.begin_undoing(job, first.cause, first.reason, halted);
         }
         job.prefers_new_versions &=
-            job.rollback_result.is_none() || !report.updated_containers_healthy;
-        // If a workload still fails after the job's rollback, an earlier change may be the cause.
-        let is_settled =
-            job.rollback_result.as_ref().is_some_and(|undone| undone.complete && undone.halted);
-        let may_move_on =
-            is_settled && job.is_contained() && !job.is_rollback() && !job.prefers_new_versions;
-        if let Some(failure) = report.owner.take_if(|_| may_move_on) {
+            job.first_failure().is_none() || !report.updated_containers_healthy;
+        // What fails may belong to an earlier change. That is asked at first, and again after the job's own rollback.
+        let is_settled = job.is_rolled_back()
+            && job.halt() != Some(Halt::Needed)
+            && !job.is_rollback()
+            && !job.prefers_new_versions;
+        if let Some(failure) =
+            report.owner.take_if(|_| job.is_contained() && (stage.is_none() || is_settled))
+        {
             return self.fail_owner(job, *failure);
         }
-        if job.rollback_result.is_none() {
-            job.missing = unchanged_workloads(&job, &report);
-        } else if !is_kernel_on_trial {
-            self.evaluate_rollback(&mut job, &report);
+        job.adopt_earlier_updates(&report);
+        if let FailureStage::Found { .. } = job.failure_mut().stage {
+            let unchanged = unchanged_workloads(&job, &report);
+            job.failure_mut().stage =
+                FailureStage::Found { unchanged, scope: RollbackScope::Suspects };
         }
-        let Some(undone) =
-            job.rollback_result.as_mut().filter(|_| job.is_cleared && !is_kernel_on_trial)
-        else {
-            self.fail_cycle(job, FailureCause::Health, health_failure_reason(&report, ""));
-            return self.quarantine_unhealthy_update(report);
-        };
-        undone.reason = health_failure_reason(&report, UPDATE_NOT_THE_CAUSE);
+        if matches!(report.kernel, Some(KernelTrialStatus::Running { .. })) {
+            self.note_failed_kernel(&mut job);
+        } else {
+            self.evaluate_rollback(&mut job, &report);
+            if job.is_cleared() {
+                return self.end_cleared_job(job, &report);
+            }
+        }
+        self.fail_cycle(job, FailureCause::Health, health_failure_reason(&report, ""));
+        self.quarantine_unhealthy_update(report);
+    }
+
+    /// Ends the cycle without the workloads that fail with the old versions too.
+    fn end_cleared_job(&mut self, mut job: Job, report: &HealthReport) {
+        let (failure, reason) =
+            (job.failure_mut(), health_failure_reason(report, UPDATE_NOT_THE_CAUSE));
+        if let FailureStage::Cleared { first } = &mut failure.stage {
+            first.reason = reason.clone();
+        }
         // A halt that has been published still blames the update, so it is published again.
-        undone.halted &= job.halting == HaltPolicy::IfRollbackFails;
+        if failure.halt == Halt::Written {
+            failure.halt = Halt::Needed;
+        }
         let notes = self
             .state
             .rollback_notes
             .take()
             .filter(|notes| !notes.text.contains(UPDATE_NOT_THE_CAUSE));
-        let text = undone
-            .reason
-            .clone()
-            .and(notes.map(|notes| notes.text.after("; ")).unwrap_or_default());
+        let text = reason.and(notes.map(|notes| notes.text.after("; ")).unwrap_or_default());
         self.state.rollback_notes =
             Some(Verdict::new(VerdictCode::RollbackNotes, text).with_start_time(self.now.wall));
         self.enter_phase(Phase::Confirming { job });
@@ -182,7 +185,8 @@ impl StateMachine<'_> {
 
     /// Draws the [consequence](consequence_of) of a failure whose rollback has led to `report`.
     pub(super) fn evaluate_rollback(&mut self, job: &mut Job, report: &HealthReport) {
-        let Some(undone) = job.rollback_result.as_ref().filter(|undone| undone.complete) else {
+        let Some(FailureStage::RolledBack { first: undone, unchanged, .. }) = job.stage().cloned()
+        else {
             return;
         };
         if let Some(package) = report.details.unconfigured.first() {
@@ -191,25 +195,25 @@ impl StateMachine<'_> {
             );
             self.note_request_outcome(RequestOutcome::Refused, why);
         }
-        if job.plan.is_none() || job.is_rollback() || job.is_cleared {
+        if job.plan.is_none() || job.is_rollback() {
             return;
         }
         let is_stuck = self.policy.continues_after_rollback
             && failure_reason::shows_stuck_package(&undone.reason);
         let subject = if is_stuck
-            || (job.blame.is_none() && failure_reason::shows_machine_fault(&undone.reason))
+            || (job.blame().is_none() && failure_reason::shows_machine_fault(&undone.reason))
         {
             Subject::Machine
-        } else if !job.missing.is_empty()
+        } else if !unchanged.is_empty()
             && report.has_only_named_failures()
-            && report.failing_workloads().eq(&job.missing)
+            && report.failing_workloads().eq(&unchanged)
         {
             Subject::Unchanged
         } else {
             Subject::Changed
         };
         let works = report.is_healthy() && report.details.unconfigured.is_empty() && !is_stuck;
-        let Blame { entry: id, attempt, retried, .. } = job.blame.clone().unwrap_or_default();
+        let Blame { entry: id, attempt, retried, .. } = job.blame().cloned().unwrap_or_default();
         let consequence = consequence_of(
             subject,
             if works { OldVersions::Work } else { OldVersions::FailToo },
@@ -217,7 +221,8 @@ impl StateMachine<'_> {
         );
         if consequence == Consequence::Clear {
             self.acquit_update(job, &self.policy.name, CLEARED);
-            (job.is_cleared, self.state.next_attempt.cleared) = (true, job.plan.clone());
+            job.failure_mut().stage = FailureStage::Cleared { first: undone };
+            self.state.next_attempt.cleared.clone_from(&job.plan);
         }
         if subject == Subject::Machine {
             self.wait_after_machine_fault();
@@ -284,15 +289,13 @@ impl StateMachine<'_> {
             self.acquit_update(&mut job, &accepted.by, "the machine was accepted with --allow");
         }
         // With an accepted check, another attempt would succeed whatever the versions do.
-        let entry = job.blame.as_ref().map(|blame| &blame.entry);
+        let entry = job.blame().map(|blame| &blame.entry);
         self.state
             .quarantine
             .retries
             .retain(|retry| Some(&retry.entry) != entry || !retry.services.is_empty());
         // An accepted failure must not halt the group, so mark the halt as done.
-        if let Some(undone) = &mut job.rollback_result {
-            undone.halted = true;
-        }
+        job.note_halt_written();
         job.accepted = Some(accepted);
         self.enter_phase(Phase::Confirming { job });
     }

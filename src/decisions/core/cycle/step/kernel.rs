@@ -4,9 +4,8 @@
 
 use super::StateMachine;
 use crate::{
-    cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus, RollbackResult},
+    cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus},
     health::HealthReport,
-    reason::Reason,
 };
 
 impl StateMachine<'_> {
@@ -23,14 +22,14 @@ impl StateMachine<'_> {
         if let Phase::Failed { job: job @ Job { plan: None, .. }, reason, .. } =
             &mut self.state.phase
         {
-            job.rollback_result = Some(kernel_only_rollback(job, reason, false));
+            job.note_rollback(FailureCause::Health, reason, true, false);
         }
     }
 
     /// Notes in `job` that the running kernel has failed. The reboot that leaves it ignores
     /// maintenance windows, because the machine is out of service until then.
     pub(super) fn note_failed_kernel(&self, job: &mut Job) {
-        job.failed_kernel_boot = Some(self.state.boot_id.clone());
+        job.failure_mut().kernel_boot = Some(self.state.boot_id.clone());
         job.immediate = true;
     }
 
@@ -51,11 +50,12 @@ impl StateMachine<'_> {
             return;
         }
         let mut job = job.clone();
-        // The result carries an unpublished halt across the reboot.
-        job.rollback_result = match job.rollback_result.take() {
-            Some(result) => Some(RollbackResult { halted: *halted, ..result }),
-            None => Some(kernel_only_rollback(&job, reason, *halted)),
-        };
+        // Going back to the previous kernel counts as a rollback, which carries an unpublished halt across the reboot.
+        if job.first_failure().is_none() {
+            job.note_rollback(*cause, reason, job.plan.is_none(), *halted);
+        } else if *halted {
+            job.note_halt_written();
+        }
         self.reboot_from_failed_kernel(job);
     }
 
@@ -63,15 +63,5 @@ impl StateMachine<'_> {
         let (boot, reasons) =
             (self.state.boot_id.clone(), vec!["the kernel has failed".to_owned()]);
         self.enter_phase(Phase::Rebooting { job, boot, reasons, requests: 0 });
-    }
-}
-
-/// Returns the result of going back to the previous kernel without rolling packages back.
-fn kernel_only_rollback(job: &Job, reason: &Reason, halted: bool) -> RollbackResult {
-    RollbackResult {
-        cause: FailureCause::Health,
-        reason: reason.clone(),
-        complete: job.plan.is_none(),
-        halted,
     }
 }

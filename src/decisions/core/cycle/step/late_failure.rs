@@ -96,7 +96,7 @@ impl StateMachine<'_> {
 
     /// Ends `job` as it stands, and fails the confirmed one whose workloads are the reason for its bad health.
     pub(super) fn fail_owner(&mut self, job: Job, failure: LateFailure) {
-        let ended = if job.rollback_result.is_some() {
+        let ended = if job.first_failure().is_some() {
             CycleOutcome::RolledBack
         } else {
             self.state.changes.forget(&job);

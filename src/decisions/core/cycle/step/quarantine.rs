@@ -8,10 +8,11 @@ use crate::{
     change::Change,
     cycle::{
         consequence::Attempt,
+        failure::Halt,
         failure_reason, gate,
         quarantine::{Blame, QuarantineReceipt, SuspectEvidence},
         request::InstallRequest,
-        state::{FailureCause, HaltPolicy, Job},
+        state::{FailureCause, Job},
     },
     packages::{kept_back::KeepBackReason, version::NamedVersion},
     quarantine::{
@@ -40,7 +41,7 @@ impl StateMachine<'_> {
     /// update has changed. A job does so only for its first failure.
     pub(super) fn quarantine_failure(&mut self, evidence: SuspectEvidence, suspects: Suspects) {
         let Phase::Failed { job, reason, .. } = &self.state.phase else { return };
-        if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
+        if job.blame().is_some() || job.first_failure().is_some() || job.is_rollback() {
             return;
         }
         let Suspects { direct, likely, kernel, dependencies, earlier, services } = suspects;
@@ -118,7 +119,7 @@ impl StateMachine<'_> {
             (true, true) if job.plan.is_some() => Attempt::AfterClearing,
             (true, _) => Attempt::First,
         };
-        job.blame = Some(Blame {
+        job.failure_mut().blame = Some(Blame {
             entry: entry.id.clone(),
             evidence,
             is_contained: false,
@@ -136,7 +137,7 @@ impl StateMachine<'_> {
         if let Some(plan) = &job.plan {
             self.state.denied.remove(plan);
         }
-        if let Some(blame) = &mut job.blame {
+        if let Some(blame) = &mut job.failure_mut().blame {
             blame.evidence = None;
             self.lift_own_versions(Lift::new(&blame.entry, (by, reason), self.now.wall));
         }
@@ -159,7 +160,8 @@ impl StateMachine<'_> {
         let change = self.state.quarantine.unwritten.clone()?;
         let survey = match &self.state.phase {
             Phase::Failed { job, halted: false, .. } => {
-                job.evidence().is_some_and(|evidence| evidence.may_continue(self.policy))
+                let evidence = job.blame().and_then(|blame| blame.evidence);
+                evidence.is_some_and(|evidence| evidence.may_continue(self.policy))
             }
             Phase::Releasing { .. } => false,
             _ => return None,
@@ -176,7 +178,7 @@ impl StateMachine<'_> {
             self.state.quarantine.observe_store(quarantine.clone(), &self.policy.node);
         }
         let Phase::Failed { job, cause, reason, .. } = &mut self.state.phase else { return };
-        let Some(blame) = &mut job.blame else { return };
+        let Some(blame) = &mut job.failure_mut().blame else { return };
         if blame.attempt == Attempt::First && receipt.has_cleared_lately(&change) {
             blame.attempt = Attempt::AfterClearing;
         }
@@ -187,13 +189,12 @@ impl StateMachine<'_> {
         if job.plan.is_none() || !is_contained {
             return;
         }
-        let (job, cause, reason) = (job.clone(), *cause, reason.clone());
-        let mut job = Job { halting: HaltPolicy::IfRollbackFails, ..job };
+        let (mut job, cause, reason) = (job.clone(), *cause, reason.clone());
+        job.failure_mut().halt = Halt::Spared;
         if self.can_roll_back(&job, cause) {
             self.begin_undoing(job, cause, reason, true);
-        } else if let Some(undone) = job.rollback_result.as_mut().filter(|undone| undone.complete) {
+        } else if job.is_rolled_back() {
             // The store could be reached only after the rollback, which has been verified.
-            undone.halted = true;
             self.return_to_service(job);
         }
     }

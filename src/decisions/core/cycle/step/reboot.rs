@@ -125,13 +125,14 @@ impl StateMachine<'_> {
 
     /// Ends the cycle without its reboot. Workloads are still restored and verified first, unless
     /// the plan was to be installed during the boot and so nothing has changed.
-    fn continue_without_reboot(&mut self, job: Job, why: Verdict) {
+    fn continue_without_reboot(&mut self, mut job: Job, why: Verdict) {
         if job.at_boot {
             return self.abort_cycle(job, why);
         }
         self.back_off_after_abort(why);
         // If a failed kernel still runs, the next verification fails and requests the reboot again.
-        self.enter_phase(Phase::Restoring { job: Job { failed_kernel_boot: None, ..job } });
+        job.failure.iter_mut().for_each(|failure| failure.kernel_boot = None);
+        self.enter_phase(Phase::Restoring { job });
     }
 
     /// Fails, postpones or skips the reboot if the request limit is reached or the maintenance

@@ -319,11 +319,7 @@ impl StateMachine<'_> {
 
     /// Notes how a cycle has ended that a request may have been waiting for.
     pub(super) fn note_cycle_for_request(&mut self, job: &Job, ended: CycleOutcome) {
-        let failure = job
-            .rollback_result
-            .as_ref()
-            .map(|rollback| rollback.reason.clone())
-            .unwrap_or_default();
+        let failure = job.first_failure().map(|first| first.reason.clone()).unwrap_or_default();
         let wants_rollback =
             self.state.tracked_request.as_ref().is_some_and(|open| open.wants_rollback);
         match ended {
@@ -334,7 +330,7 @@ impl StateMachine<'_> {
                 self.note_request_outcome(RequestOutcome::RolledBack, failure);
             }
             // The machine was repaired by hand after a rollback that did not finish.
-            CycleOutcome::Done if job.rollback_result.is_some() => {
+            CycleOutcome::Done if job.first_failure().is_some() => {
                 self.note_request_outcome(RequestOutcome::Accepted, failure);
             }
             CycleOutcome::Done

@@ -3,10 +3,11 @@
 use super::StateMachine;
 use crate::{
     cycle::{
+        failure::{Failure, FailureStage, Halt},
         gate,
         request::TrackedRequest,
         rollback::RollbackRequest,
-        state::{CycleOutcome, FailureCause, HaltPolicy, Job, Phase},
+        state::{CycleOutcome, FailureCause, Job, Phase},
     },
     window::MaintenanceWindowStatus,
 };
@@ -43,9 +44,12 @@ impl StateMachine<'_> {
         let Phase::Failed { mut job, cause, reason, halted, .. } = self.state.phase.clone() else {
             return;
         };
-        let reason = job.rollback_result.take().map_or(reason, |earlier| earlier.reason);
-        job.blame.iter_mut().for_each(|blame| blame.evidence = None);
-        job.halting = HaltPolicy::Always;
+        let reason = job.first_failure().map_or(reason, |first| first.reason.clone());
+        let failure = job.failure_mut();
+        failure.need_halt();
+        if failure.stage.first().is_some() {
+            (failure.stage, failure.halt) = (FailureStage::default(), Halt::Needed);
+        }
         job.immediate |= request.now;
         if job.is_rollback() {
             self.state.rollback = Some(request);
@@ -91,10 +95,9 @@ impl StateMachine<'_> {
         // Whoever accepts a loss of data is about to restore it for the old versions.
         let prefers_new_versions = self.state.late_failure.is_none()
             && job.change.as_ref().is_some_and(|change| change.converts.is_none());
-        let (reason, job) = (
-            job.reason.as_str().into(),
-            Job { halting: HaltPolicy::IfRollbackFails, prefers_new_versions, ..job },
-        );
+        let failure = Some(Failure { halt: Halt::Spared, ..Failure::default() });
+        let (reason, job) =
+            (job.reason.as_str().into(), Job { prefers_new_versions, failure, ..job });
         self.enter_phase(Phase::Undoing {
             job,
             cause: FailureCause::Apply,

@@ -51,12 +51,12 @@ impl StateMachine<'_> {
             return self.enter_phase(Phase::Confirming { job });
         }
         if let (Some(KernelTrialStatus::FellBack { reason }), None) =
-            (&report.kernel, &job.rollback_result)
+            (&report.kernel, job.first_failure())
         {
             return self.fail_after_kernel_fallback(job, reason.clone(), report);
         }
         job.prefers_new_versions |= job.is_contained()
-            && job.rollback_result.is_none()
+            && job.first_failure().is_none()
             && report.updated_containers_healthy;
         let (healthy, failing) = (report.is_healthy(), report.failing.clone());
         self.state.startup_wait.record_poll(report.awaited.clone(), self.now.mono);
@@ -174,10 +174,8 @@ impl StateMachine<'_> {
     /// Records that the group's halt is published. From then on, the failed node only polls its
     /// health.
     fn record_halt_published(&mut self, mut job: Job, cause: FailureCause, reason: Reason) {
-        if let Some(undone) = &mut job.rollback_result {
-            undone.halted = true;
-        }
-        if job.is_cleared && cause != FailureCause::Reboot {
+        job.note_halt_written();
+        if job.is_cleared() && cause != FailureCause::Reboot {
             return self.return_to_service(job);
         }
         if self.state.staged_plan_of(&job).is_some() {
