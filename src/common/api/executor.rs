@@ -10,6 +10,7 @@ use lockkeeper_core::{
     cycle::{
         progress::UpdateTaskProgress, service::ServiceReport, state::FailureCause, verdict::Verdict,
     },
+    disturbance::Disturbance,
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{
         kept_back::KeptBackPackage,
@@ -171,11 +172,21 @@ pub enum InstallReport {
     Failed {
         /// A short error message from apt, dpkg or the transaction runner.
         reason: String,
-        /// The sources of the plan's packages that have failed, which may be none. `None` if no
-        /// package is to blame, as with a full disk.
+        /// The sources of the plan's packages that have failed, which may be none. `None` if the
+        /// package manager has named no package.
         #[serde(default)]
         suspects: Option<Vec<NamedVersion>>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        disturbances: Vec<Disturbance>,
     },
+}
+
+impl InstallReport {
+    /// Returns a failure of which only the `reason` is known.
+    #[must_use]
+    pub fn failed(reason: String) -> Self {
+        Self::Failed { reason, suspects: None, disturbances: Vec::new() }
+    }
 }
 
 /// The reply to `Undo` and `RollBack`. Version 0.1 sends and reads only the [`RollbackReport`].

@@ -9,6 +9,7 @@ pub mod clock;
 pub mod command;
 mod command_line;
 pub mod digest;
+pub mod disks;
 pub mod foreground;
 pub mod hardware;
 pub mod layout;

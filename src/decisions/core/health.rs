@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cycle::service::LateFailure,
+    disturbance::Disturbance,
     packages::{plan::PlanId, version::NamedVersion},
     reason::Reason,
     reboot::kernel_trial::KernelTrialStatus,
@@ -104,6 +105,9 @@ pub struct FailureDetails {
     pub edited: BTreeSet<String>,
     /// The packages that have failed to install, and whose old version cannot be configured either.
     pub unconfigured: BTreeSet<String>,
+    /// The recorded services that have started or stopped since the cycle began.
+    pub restarted: BTreeSet<String>,
+    pub disturbances: Vec<Disturbance>,
 }
 
 /// Confirmed updates that are rolled back together with the job that has rebooted into them.

@@ -10,6 +10,7 @@
 pub mod change;
 pub mod cycle;
 pub mod digest;
+pub mod disturbance;
 pub mod error;
 pub mod glob;
 pub mod health;

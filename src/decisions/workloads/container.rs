@@ -44,6 +44,7 @@ pub enum PullRule {
 }
 
 /// The current state of a container, as reported by its engine.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent properties")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Container {
     pub engine: ContainerEngine,
@@ -73,6 +74,8 @@ pub struct Container {
     pub max_starting_time: Duration,
     /// The exit status of the container's last run.
     pub exit_code: i64,
+    /// Whether the kernel has killed a process of that run for lack of memory.
+    pub was_out_of_memory: bool,
     /// The engine's error message if the container could not be started, otherwise empty.
     /// Podman records it since 4.4, and clears it at the next start since 5.3.
     pub error: String,
@@ -165,6 +168,17 @@ impl ContainerEngine {
     #[must_use]
     pub fn workload_name(self, name: &str) -> String {
         format!("container {name} ({self})")
+    }
+
+    /// The reverse of [`Self::workload_name`].
+    #[must_use]
+    pub fn parse_workload_name(workload: &str) -> Option<(Self, &str)> {
+        let (name, engine) =
+            workload.strip_prefix("container ")?.strip_suffix(')')?.rsplit_once(" (")?;
+        [Self::Docker, Self::Podman]
+            .into_iter()
+            .find(|known| known.to_string() == engine)
+            .zip(Some(name))
     }
 }
 

@@ -13,14 +13,6 @@ const WORKLOAD_RECOVERED_AFTER: Duration = Duration::from_secs(15);
 /// about another machine, these do not end by waiting.
 pub const LOADER_ERROR_LIMIT: Duration = Duration::from_secs(10);
 
-/// Returns whether `message` is from glibc's dynamic loader refusing to run a program.
-#[must_use]
-pub fn is_loader_error(message: &str) -> bool {
-    ["error while loading shared libraries: ", "symbol lookup error: ", "' not found (required by "]
-        .iter()
-        .any(|phrase| message.contains(phrase))
-}
-
 #[derive(Clone, Debug)]
 struct FailureStreak {
     /// The error without its digits, because process ids and times differ in each attempt.
@@ -71,18 +63,6 @@ mod tests {
         let lengths =
             failures.iter().map(|(secs, error)| streaks.record_failure("a", error, at(*secs)));
         lengths.collect::<Vec<_>>().last().unwrap().as_secs()
-    }
-
-    #[test]
-    fn only_the_loaders_errors_are_recognized() {
-        for (message, expected) in [
-            ("db: error while loading shared libraries: libz.so.1: file too short", true),
-            ("db: symbol lookup error: /lib/libz.so.1: undefined symbol: crc", true),
-            ("db: /lib/libc.so.6: version `GLIBC_2.38' not found (required by db)", true),
-            ("cannot connect to /run/db.sock: not found", false),
-        ] {
-            assert_eq!(is_loader_error(message), expected, "{message}");
-        }
     }
 
     #[test]

@@ -3,12 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::{
-    packages::{
-        plan::{PackageChange, Plan},
-        version::NamedVersion,
-    },
-    reason::Reason,
+use lockkeeper_core::packages::{
+    plan::{PackageChange, Plan},
+    version::NamedVersion,
 };
 
 use super::record::{RecordedUnit, Units};
@@ -100,25 +97,12 @@ impl UnitFiles {
             .collect()
     }
 
-    /// Returns the packages of `plan` that the `missing` workloads consist of, or whose library their `errors`
-    /// name, each with a message. The most likely cause is first.
+    /// Returns the packages of `plan` that the `missing` workloads consist of, each with a message.
+    /// The most likely cause is first.
     #[must_use]
-    pub fn direct_suspects(
-        &self,
-        plan: &Plan,
-        missing: &[String],
-        errors: &[Reason],
-    ) -> Vec<(NamedVersion, String)> {
-        let is_named = |file: &FileUsedByUnit| {
-            let name = file.path.rsplit('/').next().and_then(|name| name.split_once(".so"));
-            name.is_some_and(|(name, _)| {
-                errors.iter().any(|error| error.contains(&format!("{name}.so")))
-            })
-        };
-        let named = self.replaced_by(plan).filter(|(file, _)| is_named(file));
+    pub fn direct_suspects(&self, plan: &Plan, missing: &[String]) -> Vec<(NamedVersion, String)> {
         let own = self.replaced_by(plan).filter(|(file, _)| file.role != FileRole::Library);
-        let by_file =
-            named.chain(own).map(|(file, package)| (package, format!("provides {}", file.path)));
+        let by_file = own.map(|(file, package)| (package, format!("provides {}", file.path)));
         let engines = CONTAINER_ENGINE_PACKAGES
             .iter()
             .filter(|(engine, _)| missing.iter().any(|name| name.ends_with(engine)));
@@ -176,24 +160,17 @@ mod tests {
         let names = |versions: Vec<NamedVersion>| {
             versions.into_iter().map(|version| version.name).collect::<Vec<_>>().join(" ")
         };
-        // The update, what is missing and its error; the direct suspects, the dependencies, and whether db is changed.
-        for (update, missing, error, expected) in [
-            ("wrapper server less", "db.service", "", ("server wrapper", "server wrapper", true)),
-            ("zlib perl less runc", "db.service", "", ("", "zlib perl", false)),
-            (
-                "server zlib",
-                "db.service",
-                "libz.so.1: invalid ELF header",
-                ("zlib server", "server zlib", true),
-            ),
-            ("docker.io podman", "container db (docker)", "", ("docker.io", "", false)),
-            ("less", "db.service", "libz.so.1: invalid ELF header", ("", "", false)),
+        // The update and what is missing; the direct suspects, the dependencies, and whether db is changed.
+        for (update, missing, expected) in [
+            ("wrapper server less", "db.service", ("server wrapper", "server wrapper", true)),
+            ("zlib perl less runc", "db.service", ("", "zlib perl", false)),
+            ("server zlib", "db.service", ("server", "server zlib", true)),
+            ("docker.io podman", "container db (docker)", ("docker.io", "", false)),
+            ("less", "db.service", ("", "", false)),
         ] {
             let plan = sample_update_plan(&update.split(' ').collect::<Vec<_>>());
-            let (direct, ties): (Vec<_>, Vec<_>) = used
-                .direct_suspects(&plan, &to_strings(&[missing]), &[error.into()])
-                .into_iter()
-                .unzip();
+            let (direct, ties): (Vec<_>, Vec<_>) =
+                used.direct_suspects(&plan, &to_strings(&[missing])).into_iter().unzip();
             assert!(
                 direct
                     .iter()

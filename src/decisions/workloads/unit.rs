@@ -89,6 +89,8 @@ pub struct SystemdUnit {
     /// When the unit last stopped. `None` if it has not run in this boot. `since` cannot tell,
     /// because a `daemon-reload` sets it for units that never ran.
     pub stopped_at: Option<Timestamp>,
+    /// When the unit last began to start. Unlike `since`, a reload does not change this.
+    pub last_start: Option<Timestamp>,
     /// The `Condition…=` and `Assert…=` settings that prevented the last start, as they are written
     /// in the unit file.
     pub unmet_conditions: Vec<String>,

@@ -14,6 +14,7 @@ pub mod channel;
 pub mod container_images;
 mod context;
 pub mod cycle;
+mod disturbances;
 mod error;
 mod image_arrival;
 mod lock;

@@ -63,7 +63,7 @@ use super::{
 use crate::{
     changes,
     changes::{store::ChangeStore, updater::UndoCause},
-    image_arrival as arrival,
+    disturbances, image_arrival as arrival,
     packages::earlier,
     shared_settings,
     workloads::in_service,
@@ -331,17 +331,12 @@ impl ExecutorMethods for AuthorizedCall {
         }
         if or_dbus_failed_error(is_booted_from_unconfirmed_slot(self.context.layout.root()))? {
             let reason = "an image is on trial, but it does not belong to this plan".to_owned();
-            return json_reply(&InstallReport::Failed { reason, suspects: None });
+            return json_reply(&InstallReport::failed(reason));
         }
         let program = or_dbus_failed_error(own_executable())?;
-        json_reply(&or_dbus_failed_error(
-            at_boot::finish_offline_update(&self.package_transaction_unit(
-                &program,
-                &plan,
-                TransactionDirection::Apply,
-            ))
-            .await,
-        )?)
+        let unit = self.package_transaction_unit(&program, &plan, TransactionDirection::Apply);
+        let report = or_dbus_failed_error(at_boot::finish_offline_update(&unit).await)?;
+        json_reply(&disturbances::add_to_report(&self.context, report).await)
     }
 
     async fn roll_back_failed_plan(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {

@@ -289,7 +289,11 @@ async fn refresh(
                         wanted.name,
                         done.err.as_deref().unwrap_or("another revision was installed")
                     );
-                    Ok(InstallReport::Failed { reason, suspects: Some(wanted.suspects()) })
+                    Ok(InstallReport::Failed {
+                        reason,
+                        suspects: Some(wanted.suspects()),
+                        disturbances: Vec::new(),
+                    })
                 }
             };
         }

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper_core::{cycle::failure_reason, reason::Reason};
+use lockkeeper_core::{cycle::failure_reason, disturbance::DisturbanceKind, reason::Reason};
+use lockkeeper_packages::quarantine::BlamedPackages;
 
 /// How many bytes of a failure reason may be used for errors quoted from the log.
 const MAX_ERROR_SUMMARY_BYTES: usize = 400;
@@ -34,7 +35,7 @@ pub(super) fn summarize_apt_log_errors(log: &str) -> String {
             } else {
                 format!("{subject} ")
             });
-            if is_follow_on_error(&why) {
+            if DpkgError::parse(&why.summary()) == DpkgError::FollowOn {
                 consequences.push(sentence);
             } else if text
                 .strip_prefix("processing ")
@@ -51,40 +52,77 @@ pub(super) fn summarize_apt_log_errors(log: &str) -> String {
     )
 }
 
-fn is_follow_on_error(explanation: &str) -> bool {
-    explanation.starts_with("dependency problems") || explanation.starts_with("triggers looping")
+/// What dpkg says of a package that it could not process. The strongest evidence against the version is last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum DpkgError {
+    /// The package only waits for another one.
+    FollowOn,
+    /// dpkg could not write the files, or could not get rid of the installed version.
+    Obstacle,
+    Killed,
+    Package,
+}
+
+/// The errors of dpkg's own system calls that no package can cause.
+const SYSTEM_ERRORS: [&str; 7] = [
+    "No space left on device",
+    "Disk quota exceeded",
+    "Read-only file system",
+    "Input/output error",
+    "Operation not permitted",
+    "Cannot allocate memory",
+    "Too many open files",
+];
+const KILLED_BY_SIGNAL: [&str; 2] = ["killed by signal (Terminated)", "killed by signal (Killed)"];
+
+impl DpkgError {
+    /// `explanation` is dpkg's own line, without the output of any script.
+    fn parse(explanation: &str) -> Self {
+        let says = |words: &[&str]| words.iter().any(|word| explanation.contains(word));
+        if ["dependency problems", "triggers looping"]
+            .iter()
+            .any(|start| explanation.starts_with(start))
+        {
+            Self::FollowOn
+        } else if says(&KILLED_BY_SIGNAL) {
+            Self::Killed
+        } else if says(&SYSTEM_ERRORS) || says(&["pre-removal script", "prerm maintainer script"]) {
+            Self::Obstacle
+        } else {
+            Self::Package
+        }
+    }
 }
 
 /// Returns whether a maintainer script was ended with kill(1), as administrators do when it hangs.
 pub(super) fn script_was_killed(log: &str) -> bool {
-    let signals = ["killed by signal (Terminated)", "killed by signal (Killed)"];
-    log.lines()
-        .any(|line| line.contains("script") && signals.iter().any(|signal| line.contains(signal)))
+    log.lines().any(|line| line.contains("script") && DpkgError::parse(line) == DpkgError::Killed)
 }
 
 /// Prefixes of the errors with which apt reports a failed hook.
 const HOOK_ERROR_PREFIXES: [&str; 2] = ["Problem executing scripts ", "Failure running script "];
 
-/// Returns the packages that caused their own failure. Packages that
-/// failed because of a dependency are omitted, and no package is blamed for a machine error such as
-/// a full disk.
-pub(super) fn find_failed_packages(log: &str) -> Vec<String> {
-    if failure_reason::shows_machine_fault(log) {
-        return Vec::new();
-    }
-    let mut blamed: Vec<String> = Vec::new();
+/// Returns the packages that dpkg could not process, without those that only wait for another.
+pub(super) fn find_failed_packages(log: &str) -> BlamedPackages {
+    let (mut names, mut strongest) = (Vec::new(), DpkgError::FollowOn);
     let lines: Vec<&str> = log.lines().collect();
     for (index, line) in lines.iter().enumerate() {
         let Some(name) = line.strip_prefix("dpkg: error processing ").and_then(parse_package_name)
         else {
             continue;
         };
-        let why = explain_dpkg_error(&lines, index);
-        if !is_follow_on_error(&why) && !blamed.iter().any(|known| known == name) {
-            blamed.push(name.to_owned());
+        let error = DpkgError::parse(&explain_dpkg_error(&lines, index).summary());
+        if error != DpkgError::FollowOn && !names.iter().any(|known| known == name) {
+            names.push(name.to_owned());
+            strongest = strongest.max(error);
         }
     }
-    blamed
+    let disturbance = match strongest {
+        DpkgError::Obstacle => Some(DisturbanceKind::NotStarted),
+        DpkgError::Killed => Some(DisturbanceKind::Killed),
+        DpkgError::FollowOn | DpkgError::Package => None,
+    };
+    BlamedPackages { names, disturbance }
 }
 
 /// Extracts `web` from dpkg's `package web:amd64 (--configure):` or `archive /stage/web_1.0_all.deb
@@ -161,13 +199,14 @@ mod tests {
 
     #[test]
     fn failed_package_is_blamed_but_its_dependents_are_not() {
-        assert_eq!(find_failed_packages(FAILING_POSTINST_LOG), ["alpha"]);
+        assert_eq!(find_failed_packages(FAILING_POSTINST_LOG).names, ["alpha"]);
         let more = "dpkg: error processing package beta:amd64 (--configure):\n \
                     dependency problems - leaving unconfigured\n\
                     dpkg: error processing archive /st/debs/gamma_1%3a2_all.deb (--unpack):\n \
                     new gamma package pre-installation script subprocess returned error exit status 3\n";
         assert_eq!(
-            find_failed_packages(&format!("{FAILING_POSTINST_LOG}{more}{FAILING_POSTINST_LOG}")),
+            find_failed_packages(&format!("{FAILING_POSTINST_LOG}{more}{FAILING_POSTINST_LOG}"))
+                .names,
             ["alpha", "gamma"]
         );
     }
@@ -181,17 +220,47 @@ mod tests {
             summarize_apt_log_errors(log),
             format!("processing package nginx (--configure): {why}")
         );
-        assert_eq!(find_failed_packages(log), ["nginx"]);
+        assert_eq!(find_failed_packages(log).names, ["nginx"]);
     }
 
     #[test]
-    fn no_package_is_blamed_for_a_full_disk() {
-        let log = "dpkg: error processing archive /st/a_2_all.deb (--unpack):\n cannot copy extracted data \
-                   for './x' to '/x.dpkg-new': failed to write (No space left on device)\n";
+    fn only_dpkgs_own_words_show_a_kill_or_an_obstacle() {
+        use DisturbanceKind::{Killed, NotStarted};
+        let error = |name: &str, why: &str| {
+            format!("dpkg: error processing package {name} (--unpack):\n {why}\n")
+        };
+        let script = |how: &str| {
+            error("a", &format!("installed a package post-installation script subprocess {how}"))
+        };
+        let full =
+            error("b", "cannot copy extracted data: failed to write (No space left on device)");
+        let failed = script("returned error exit status 1");
+        for (log, expected) in [
+            (full.clone(), Some(NotStarted)),
+            (
+                error("a", "unable to make backup link of './a': Operation not permitted"),
+                Some(NotStarted),
+            ),
+            (
+                error("a", "new a package pre-removal script subprocess returned error"),
+                Some(NotStarted),
+            ),
+            (script("was killed by signal (Killed)"), Some(Killed)),
+            (script("was killed by signal (Segmentation fault)"), None),
+            (error("a", "trying to overwrite '/a', which is also in package b 1"), None),
+            (format!("cp: No space left on device\n{failed}"), None),
+            (format!("{full}{failed}"), None),
+        ] {
+            assert_eq!(find_failed_packages(&log).disturbance, expected, "{log}");
+        }
+    }
+
+    #[test]
+    fn an_error_without_a_package_blames_none() {
         let locked = "dpkg: error: dpkg frontend lock was locked by another process\n";
         let nameless = "dpkg: error processing \ndpkg: error processing package (--\n";
-        for log in [log, locked, nameless] {
-            assert_eq!(find_failed_packages(log), [""; 0], "{log}");
+        for log in [locked, nameless] {
+            assert_eq!(find_failed_packages(log).names, [""; 0], "{log}");
         }
     }
 

@@ -12,7 +12,7 @@ use lockkeeper_packages::{
     TransactionRefusal,
     log::TransactionLog,
     plans::{self, TransactionOutcome},
-    quarantine,
+    quarantine::{self, BlamedPackages},
     refusal::SimulationDifference,
 };
 
@@ -51,7 +51,7 @@ pub async fn prepare_installation(
     lock_timeout: Duration,
 ) -> Result<Result<PreparedInstallation, TransactionRefusal>, AptError> {
     let plan = plans::load_stored_plan(layout, id)?;
-    quarantine::store_blamed_packages(layout, id, Vec::new())?;
+    quarantine::store_blamed_packages(layout, id, BlamedPackages::default())?;
     if !plans::is_staged(layout, id) {
         return Ok(Err(TransactionRefusal::NotStaged(id.clone())));
     }

@@ -337,6 +337,7 @@ fn container_from_response(
         image_id: strip_digest_prefix(&response.image.unwrap_or_default()).to_owned(),
         shares_with: prerequisite_containers(&host),
         missing_namespace_owner: None,
+        was_out_of_memory: state.oom_killed.unwrap_or_default(),
         ports: published_ports(&host),
         inner_ports: host
             .port_bindings

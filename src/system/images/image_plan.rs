@@ -341,7 +341,7 @@ impl<'a> ImagePlan<'a> {
         if let Some(TransactionOutcome::Failed { reason }) =
             plans::load_transaction_outcome(layout, self.id, TransactionDirection::Apply)?
         {
-            return Ok(Some(InstallReport::Failed { reason, suspects: None }));
+            return Ok(Some(InstallReport::failed(reason)));
         }
         let started = location.as_ref().is_some_and(|location| location.trial_started);
         if plans::load_transaction_attempts(layout, self.id, TransactionDirection::Apply)? == 0
@@ -357,7 +357,7 @@ impl<'a> ImagePlan<'a> {
         plans::store_transaction_attempts(layout, self.id, TransactionDirection::Apply, 1)?;
         let failed = TransactionOutcome::Failed { reason: reason.clone() };
         plans::store_transaction_outcome(layout, self.id, TransactionDirection::Apply, &failed)?;
-        Ok(Some(InstallReport::Failed { reason, suspects: None }))
+        Ok(Some(InstallReport::failed(reason)))
     }
 
     /// Returns health problems if the image is running when it should not be, or the other way

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use lockkeeper_core::{
+    disturbance::{Disturbance, DisturbanceKind},
     packages::{
         plan::{Plan, PlanId},
         version::NamedVersion,
@@ -17,10 +18,20 @@ use super::{
     plans::{self, TransactionDirection},
 };
 
+/// The packages that have made an installation fail.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct BlamedPackages {
+    pub names: Vec<String>,
+    /// Set if none of them has failed by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disturbance: Option<DisturbanceKind>,
+}
+
 #[derive(Serialize, Deserialize)]
-struct BlamedPackages {
+struct BlamedPackagesFile {
     schema: u32,
-    names: Vec<String>,
+    #[serde(flatten)]
+    blamed: BlamedPackages,
 }
 
 fn quarantine_path(layout: &SystemPathLayout) -> PathBuf {
@@ -50,23 +61,22 @@ pub fn store_quarantine(
 pub fn store_blamed_packages(
     layout: &SystemPathLayout,
     id: &PlanId,
-    names: Vec<String>,
+    blamed: BlamedPackages,
 ) -> Result<(), PackageError> {
     let path = blamed_packages_path(layout, id);
-    if names.is_empty() {
+    if blamed.names.is_empty() {
         return Ok(state_file::remove_state_file(&path)?);
     }
-    Ok(state_file::write_state_file(&path, &BlamedPackages { schema: 1, names })?)
+    Ok(state_file::write_state_file(&path, &BlamedPackagesFile { schema: 1, blamed })?)
 }
 
-/// Returns the names of the packages that have made the installation of a plan fail.
 fn load_blamed_packages(
     layout: &SystemPathLayout,
     id: &PlanId,
-) -> Result<Vec<String>, PackageError> {
-    let blamed: Option<BlamedPackages> =
+) -> Result<BlamedPackages, PackageError> {
+    let file: Option<BlamedPackagesFile> =
         state_file::read_state_file(&blamed_packages_path(layout, id), 1)?;
-    Ok(blamed.map(|blamed| blamed.names).unwrap_or_default())
+    Ok(file.map(|file| file.blamed).unwrap_or_default())
 }
 
 /// Returns the names of the packages of `plan`, and of others whose triggers have made its installation fail.
@@ -74,22 +84,28 @@ pub fn packages_involved_in(
     layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<Vec<String>, PackageError> {
-    let mut names = load_blamed_packages(layout, &plan.id)?;
+    let mut names = load_blamed_packages(layout, &plan.id)?.names;
     names.extend(plan.packages.iter().map(|package| package.name.clone()));
     Ok(names)
 }
 
-/// Returns the sources of the plan's packages that have made its installation fail. `None` means that
-/// the machine is at fault: dpkg has blamed no package, or the installation was interrupted.
-pub fn suspects_of_failed_installation(
+/// Returns the sources of the plan's packages that have made its installation fail, and what else has. There are
+/// no sources if dpkg has blamed no package, or if the installation was interrupted.
+pub fn explain_failed_installation(
     layout: &SystemPathLayout,
     id: &PlanId,
-) -> Result<Option<Vec<NamedVersion>>, PackageError> {
-    let blamed = load_blamed_packages(layout, id)?;
-    if blamed.is_empty()
-        || plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)? > 1
-    {
-        return Ok(None);
+) -> Result<(Option<Vec<NamedVersion>>, Option<Disturbance>), PackageError> {
+    if plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)? > 1 {
+        return Ok((None, Some(Disturbance::interruption())));
     }
-    Ok(Some(plans::load_stored_plan(layout, id)?.sources_of(&blamed)))
+    let BlamedPackages { names, disturbance } = load_blamed_packages(layout, id)?;
+    let Some(first) = names.first() else {
+        // dpkg blames a package for each error that it lives to report.
+        return Ok((
+            None,
+            blamed_packages_path(layout, id).exists().then(Disturbance::interruption),
+        ));
+    };
+    let sources = plans::load_stored_plan(layout, id)?.sources_of(&names);
+    Ok((Some(sources), disturbance.map(|kind| Disturbance::new(kind, first))))
 }

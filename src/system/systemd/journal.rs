@@ -19,7 +19,7 @@ const JOURNALCTL_TIMEOUT: Duration = Duration::from_secs(20);
 const UNIT_STARTED_MESSAGE_ID: &str = "39f53479d3a045ac8e11786248231fbf";
 const UNIT_STOPPED_MESSAGE_ID: &str = "9d1aaa27d60140bd96365438aad20286";
 const UNIT_SUCCEEDED_MESSAGE_ID: &str = "7ad2d189f7e94e70a38c781354912448";
-const UNIT_FAILED_MESSAGE_ID: &str = "d9b373ed55a64feb8242e02dbe79a49c";
+pub(super) const UNIT_FAILED_MESSAGE_ID: &str = "d9b373ed55a64feb8242e02dbe79a49c";
 const UNIT_RELOADING_MESSAGE_ID: &str = "d34d037fff1847e6ae669a370e694725";
 
 /// The fields that lockkeeper needs from an entry in `journalctl`'s JSON output.
@@ -64,24 +64,25 @@ impl Systemd {
             UNIT_RELOADING_MESSAGE_ID,
         ]
         .map(|id| format!("MESSAGE_ID={id}"));
-        let command = HostCommand::new("journalctl")
-            .args(["--quiet", "--no-pager", "--output=json"])
-            .arg(format!("--output-fields=MESSAGE_ID,JOB_TYPE,{field}"))
-            .args([&boot, manager])
-            .args(messages)
-            .args(units.iter().map(|unit| format!("{field}={unit}")));
-        match timeout(JOURNALCTL_TIMEOUT, command.output()).await {
-            Ok(Ok(text)) => text.lines().filter_map(parse_unit_event).collect(),
-            Ok(Err(error)) => {
-                debug!("cannot read unit events from the journal: {}", format_error_chain(&error));
-                Vec::new()
-            }
-            Err(_) => {
-                debug!("the journal did not answer within {} s", JOURNALCTL_TIMEOUT.as_secs());
-                Vec::new()
-            }
-        }
+        let mut arguments =
+            vec![format!("--output-fields=MESSAGE_ID,JOB_TYPE,{field}"), boot, manager.to_owned()];
+        arguments.extend(messages);
+        arguments.extend(units.iter().map(|unit| format!("{field}={unit}")));
+        read_journal(arguments).await.lines().filter_map(parse_unit_event).collect()
     }
+}
+
+/// Returns the matching entries as lines of JSON, or none if the journal cannot be read.
+pub(super) async fn read_journal(arguments: Vec<String>) -> String {
+    let command = HostCommand::new("journalctl")
+        .args(["--quiet", "--no-pager", "--output=json"])
+        .args(arguments);
+    match timeout(JOURNALCTL_TIMEOUT, command.output()).await {
+        Ok(Ok(text)) => return text,
+        Ok(Err(error)) => debug!("cannot read the journal: {}", format_error_chain(&error)),
+        Err(_) => debug!("the journal did not answer within {} s", JOURNALCTL_TIMEOUT.as_secs()),
+    }
+    String::new()
 }
 
 impl Systemd {

@@ -18,6 +18,7 @@ pub mod sessions;
 pub mod this_boot;
 mod timedate;
 pub mod transient;
+pub mod unit_failures;
 pub mod unit_files;
 mod units;
 pub mod update_link;

@@ -548,6 +548,7 @@ pub(super) fn unit_from_dbus_properties(name: &str, properties: &DbusPropertyMap
         stop_when_unneeded: properties.get_or_default("StopWhenUnneeded"),
         since: properties.unit_state_entered_at(),
         stopped_at: timestamp_from_micros(properties.get_or_default("InactiveEnterTimestamp")),
+        last_start: timestamp_from_micros(properties.get_or_default("InactiveExitTimestamp")),
         unmet_conditions: properties.unmet_conditions(),
         main_pid: properties.get_or_default("MainPID"),
         // `CLD_EXITED` is 1; the higher codes are for signals (waitid(2)).

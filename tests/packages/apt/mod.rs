@@ -14,6 +14,7 @@ mod common_setups;
 mod conflicting_options;
 mod data;
 mod disk;
+mod disk_faults;
 mod distribution_upgrades;
 mod duplicate_versions;
 mod evidence;

@@ -1,11 +1,12 @@
 //! Tests which source a failed installation blames, and that plans leave out all its packages.
 
 use lockkeeper_core::{
+    disturbance::{Disturbance, DisturbanceKind},
     packages::{plan::PlanId, version::NamedVersion},
     quarantine::{Quarantine, QuarantineEntry},
 };
 use lockkeeper_host::clock;
-use lockkeeper_packages::quarantine::{store_quarantine, suspects_of_failed_installation};
+use lockkeeper_packages::quarantine::{explain_failed_installation, store_quarantine};
 
 use super::{
     apply,
@@ -18,7 +19,7 @@ use super::{
 /// Does the agent's part after a failed installation, and returns the suspects. The entry names no
 /// binary package, as for a machine that has other packages of those sources.
 pub fn quarantine_suspects(system: &System, plan: &PlanId, reason: &str) -> Vec<NamedVersion> {
-    let suspects = suspects_of_failed_installation(&system.layout, plan).unwrap().unwrap();
+    let suspects = explain_failed_installation(&system.layout, plan).unwrap().0.unwrap();
     let at = clock::wall_clock_now();
     let entries = vec![QuarantineEntry::new(suspects.clone(), None, ("web-1", reason), at)];
     store_quarantine(&system.layout, &Quarantine { entries, ..Quarantine::default() }).unwrap();
@@ -57,11 +58,17 @@ async fn failed_script_blames_its_source_whose_packages_are_then_left_out_togeth
 }
 
 #[tokio::test]
-async fn full_disk_blames_no_package() {
-    let archive = Archive::with(&packages("1.0", "true"));
-    let system = System::with(&archive, &["web-server"]);
-    archive.publish(&packages("1.1", "echo 'cp: No space left on device'; exit 1"));
-    let plan = check_and_stage(&system).await;
-    super::failure_reason(apply(&system, &plan.id).await);
-    assert_eq!(suspects_of_failed_installation(&system.layout, &plan.id).unwrap(), None);
+async fn a_scripts_words_excuse_nothing_but_a_kill_does() {
+    let killed = Disturbance::new(DisturbanceKind::Killed, "web-server");
+    for (script, expected) in
+        [("echo 'cp: No space left on device'; exit 1", None), ("kill -KILL $$", Some(killed))]
+    {
+        let archive = Archive::with(&packages("1.0", "true"));
+        let system = System::with(&archive, &["web-server"]);
+        archive.publish(&packages("1.1", script));
+        let plan = check_and_stage(&system).await;
+        super::failure_reason(apply(&system, &plan.id).await);
+        let found = explain_failed_installation(&system.layout, &plan.id).unwrap();
+        assert_eq!(found, (Some(vec![NamedVersion::new("web", "1.1")]), expected));
+    }
 }

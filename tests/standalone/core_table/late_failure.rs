@@ -33,6 +33,7 @@ fn late_failure(suspect: &str, may_roll_back: bool) -> LateFailure {
         services: ["web.service".to_owned()].into(),
         change: None,
         converts: None,
+        disturbances: Vec::new(),
         others: Vec::new(),
     }
 }

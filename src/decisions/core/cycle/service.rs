@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::verdict::{Verdict, VerdictCode};
 use crate::{
     change::{Change, ChangeItem, ChangeKind, Restarts, SYSTEM},
+    disturbance::Disturbance,
     quarantine::QuarantineEntry,
     text::shell_quote,
 };
@@ -48,6 +49,8 @@ pub struct LateFailure {
     /// The services that fail; empty if anything else does.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub services: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disturbances: Vec<Disturbance>,
     /// The change, unless it is a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<Change>>,

@@ -106,6 +106,31 @@ impl StartedUpdate {
         health
     }
 
+    /// Returns the new images that no container has been started with since `began`, unless one of the `failures`
+    /// is a container with a new image. `all` are the engine's containers.
+    #[must_use]
+    pub fn unstarted_images(
+        &self,
+        all: &[Container],
+        failures: &[ContainerFailure],
+        began: Timestamp,
+    ) -> Vec<NamedVersion> {
+        let mut unstarted = Vec::new();
+        for image in &self.update.items {
+            let mut users = all.iter().filter(|container| container.image_id == image.new);
+            let has_failed = |container: &Container| {
+                failures.iter().any(|failure| failure.is_cause && failure.name == container.name)
+            };
+            if users.clone().any(has_failed) {
+                return Vec::new();
+            }
+            if !users.any(|container| container.started > Some(began)) {
+                unstarted.push(image.suspect());
+            }
+        }
+        unstarted
+    }
+
     /// Returns the new images of the containers that have failed. If those have none, any of the
     /// update's images may be the cause.
     #[must_use]
@@ -197,6 +222,22 @@ mod tests {
             failures.iter().map(|failure| format!("{} {}", failure.name, failure.text)).collect(),
             suspects,
         )
+    }
+
+    #[test]
+    fn an_image_has_run_once_a_container_has_started_with_it() {
+        let began = Timestamp::UNIX_EPOCH;
+        let failure =
+            ContainerFailure { name: "app".to_owned(), text: String::new(), is_cause: true };
+        let created = Container { started: None, ..up("app") };
+        for (container, failures, unstarted) in [
+            (Container { started: Timestamp::from_second(1).ok(), ..up("app") }, vec![], 0),
+            (created.clone(), vec![], 2),
+            // The engine could not run its program.
+            (created, vec![failure], 0),
+        ] {
+            assert_eq!(started().unstarted_images(&[container], &failures, began).len(), unstarted);
+        }
     }
 
     #[test]

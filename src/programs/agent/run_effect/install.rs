@@ -46,10 +46,10 @@ fn parse_apply_outcome(response: zbus::Result<Json<InstallReport>>) -> EffectRes
     Ok(match report {
         InstallReport::Applied => EffectOutcome::Applied,
         InstallReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
-        InstallReport::Failed { reason, suspects: Some(suspects) } => {
+        InstallReport::Failed { reason, suspects: Some(suspects), .. } => {
             EffectOutcome::PackagesFailed { reason: Reason::from_stored_line(&reason), suspects }
         }
-        InstallReport::Failed { reason, suspects: None } => {
+        InstallReport::Failed { reason, suspects: None, .. } => {
             EffectOutcome::ApplyFailed(Reason::from_stored_line(&reason))
         }
     })

@@ -20,6 +20,7 @@ use crate::{
     container_images::updater::ContainerImages,
     context::ExecutorContext,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
+    disturbances,
     error::WorkloadError,
     object::SharedExecutorState,
     rules::UpdateSettings,
@@ -114,7 +115,7 @@ pub(crate) async fn apply(
             approvals.use_up_within(change);
         }))?;
     }
-    Ok(report)
+    Ok(disturbances::add_to_report(&executor.context, report).await)
 }
 
 pub(crate) async fn undo(

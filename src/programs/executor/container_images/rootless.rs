@@ -12,6 +12,7 @@ use lockkeeper_core::{
         offer::{Admission, Offer, OfferedItem},
     },
     digest::is_sha256,
+    disturbance::{Disturbance, DisturbanceKind},
     error::format_error_chain,
     glob::matches_any_glob,
     health::HealthReport,
@@ -284,11 +285,18 @@ impl<'a> UserImages<'a> {
                 self.store_step(&record, &change, None)?;
                 InstallReport::Refused { reason: prefix_with_user(self.user, &reason) }
             }
-            Ok(InstallReport::Failed { reason, suspects }) => InstallReport::Failed {
+            Ok(InstallReport::Failed { reason, suspects, disturbances }) => InstallReport::Failed {
+                // Root measures the machine itself.
+                disturbances: Vec::from_iter(
+                    disturbances
+                        .iter()
+                        .find(|found| found.kind == DisturbanceKind::NotStarted)
+                        .map(|found| Disturbance::new(found.kind, &change.name)),
+                ),
                 reason: prefix_with_user(self.user, &reason),
                 suspects: suspects.map(|named| own_suspects(&change, &named)),
             },
-            Err(error) => InstallReport::Failed { reason: self.explain(&error), suspects: None },
+            Err(error) => InstallReport::failed(self.explain(&error)),
         })
     }
 

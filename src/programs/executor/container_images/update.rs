@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use lockkeeper_api::executor::{HooksReport, InstallReport, RollbackReport};
 use lockkeeper_containers::{
     self as containers, EngineClient, compose::has_checked_files, standalone::ReplaceError,
 };
 use lockkeeper_core::{
     change::{Change, ChangeItem},
-    cycle::failure_reason,
+    disturbance::{Disturbance, DisturbanceKind},
     error::format_error_chain,
     image_name::{TaggedImageReference, short_image_id},
 };
@@ -169,6 +170,8 @@ struct Switch<'a> {
     context: &'a ExecutorContext,
     client: EngineClient,
     started: StartedUpdate,
+    /// When the job began.
+    began: Timestamp,
 }
 
 impl<'a> Switch<'a> {
@@ -187,7 +190,7 @@ impl<'a> Switch<'a> {
                 .extend(started.update.items.iter().map(|image| (engine, image.old.clone())));
             (journal.cycle, journal.started) = (Some(record.taken), Some(started.clone()));
         })?;
-        Ok(Self { context, client, started })
+        Ok(Self { context, client, started, began: record.taken })
     }
 
     async fn finish(&mut self, step: UpdateStep) -> Result<(), WorkloadError> {
@@ -240,10 +243,19 @@ impl<'a> Switch<'a> {
         }
         let Err(error) = self.recreate().await else { return Ok(Ok(())) };
         let (reason, failures) = self.explain(error).await?;
-        let suspects = (!failure_reason::shows_machine_fault(&reason))
-            .then(|| self.started.suspects(&failures));
-        note_suspects(self.context, suspects.as_deref().unwrap_or_default())?;
-        Ok(Err(InstallReport::Failed { reason, suspects }))
+        let unstarted = self.started.unstarted_images(
+            &self.client.list_containers().await?,
+            &failures,
+            self.began,
+        );
+        let disturbances = unstarted
+            .iter()
+            .map(|image| Disturbance::new(DisturbanceKind::NotStarted, &image.name))
+            .collect();
+        let suspects =
+            if unstarted.is_empty() { self.started.suspects(&failures) } else { unstarted };
+        note_suspects(self.context, &suspects)?;
+        Ok(Err(InstallReport::Failed { reason, suspects: Some(suspects), disturbances }))
     }
 
     async fn roll_back(&mut self) -> Result<RollbackReport, WorkloadError> {

@@ -1,6 +1,8 @@
 //! The `Verify` method: combines the health of the workloads, of the plan's packages or image, and
 //! of a kernel on trial into one report.
 
+use std::collections::BTreeSet;
+
 use lockkeeper_api::error::Error;
 use lockkeeper_core::{
     health::HealthReport, packages::plan::PlanId, reboot::kernel_trial::KernelTrialStatus,
@@ -12,6 +14,7 @@ use crate::{
     changes::updater::HealthPoll,
     container_images::journal::failures_of_older_version,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
+    disturbances,
     object::SharedExecutorState,
     packages::earlier,
     quarantine,
@@ -63,6 +66,13 @@ pub(crate) async fn check_health(
         )
         .await;
         let _ = or_dbus_failed_error(blamed);
+    }
+    if !report.failing.is_empty() {
+        report.details.restarted =
+            verify::find_restarted_services(&executor.context).await.unwrap_or_default();
+        let failing: BTreeSet<_> = report.missing.iter().chain(&report.details.workloads).collect();
+        report.details.disturbances =
+            disturbances::find_in_job(&executor.context, &Vec::from_iter(failing)).await;
     }
     Ok(HealthReport { kernel, ..report })
 }

@@ -33,7 +33,7 @@ pub fn install_outcome_to_report(outcome: TransactionOutcome) -> InstallReport {
     match outcome {
         TransactionOutcome::Complete => InstallReport::Applied,
         TransactionOutcome::Refused { reason } => InstallReport::Refused { reason },
-        TransactionOutcome::Failed { reason } => InstallReport::Failed { reason, suspects: None },
+        TransactionOutcome::Failed { reason } => InstallReport::failed(reason),
     }
 }
 
@@ -138,16 +138,18 @@ pub async fn install_staged_plan(
 }
 
 /// Adds to the report of a failed installation which packages are to blame. If that cannot be read,
-/// none is, and the failure halts the group.
+/// none is.
 #[must_use]
 pub fn with_suspects(
     layout: &SystemPathLayout,
     id: &PlanId,
     report: InstallReport,
 ) -> InstallReport {
-    let InstallReport::Failed { reason, .. } = report else { return report };
-    let suspects = or_dbus_package_error(quarantine::suspects_of_failed_installation(layout, id));
-    InstallReport::Failed { reason, suspects: suspects.unwrap_or_default() }
+    let InstallReport::Failed { reason, mut disturbances, .. } = report else { return report };
+    let found = or_dbus_package_error(quarantine::explain_failed_installation(layout, id));
+    let (suspects, disturbance) = found.unwrap_or_default();
+    disturbances.extend(disturbance.filter(|_| disturbances.is_empty()));
+    InstallReport::Failed { reason, suspects, disturbances }
 }
 
 /// Returns the report for a plan whose document is unreadable: failed if its transaction may have
@@ -159,7 +161,7 @@ pub(crate) fn unreadable_plan_report(
 ) -> InstallReport {
     let reason = format_error_chain(error);
     if plans::is_transaction_under_way(layout, id).unwrap_or(true) {
-        InstallReport::Failed { reason, suspects: None }
+        InstallReport::failed(reason)
     } else {
         InstallReport::Refused { reason }
     }

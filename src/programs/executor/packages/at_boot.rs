@@ -9,7 +9,11 @@
 use std::{path::PathBuf, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, RebootReport};
-use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
+use lockkeeper_core::{
+    disturbance::{Disturbance, DisturbanceKind},
+    error::format_error_chain,
+    packages::plan::PlanId,
+};
 use lockkeeper_host::{
     command::{CommandError, HostCommand},
     layout::SystemPathLayout,
@@ -329,16 +333,21 @@ pub async fn finish_offline_update(
 /// Reports a refused offline update as failed, because each retry would cost another reboot.
 fn report_refusal_as_failure(outcome: TransactionOutcome) -> InstallReport {
     match super::apply::install_outcome_to_report(outcome) {
-        InstallReport::Refused { reason } => InstallReport::Failed { reason, suspects: None },
+        InstallReport::Refused { reason } => failure_before_start(reason),
         other => other,
     }
+}
+
+fn failure_before_start(reason: String) -> InstallReport {
+    let disturbances = vec![Disturbance::new(DisturbanceKind::NotStarted, "the update")];
+    InstallReport::Failed { reason, suspects: None, disturbances }
 }
 
 fn update_never_started_report(was_scheduled: bool) -> InstallReport {
     if was_scheduled {
         let reason = "the machine was rebooted to install the update, and did not: is \
                       lockkeeper-system-update.service or system-update.target masked?";
-        return InstallReport::Failed { reason: reason.to_owned(), suspects: None };
+        return failure_before_start(reason.to_owned());
     }
     // The cycle was interrupted before the offline update was scheduled, so a retry is safe.
     let reason = "the machine was rebooted before the offline update was scheduled";

@@ -10,7 +10,6 @@ use lockkeeper_core::{
         plan::{Plan, PlanId},
         version::NamedVersion,
     },
-    reason::Reason,
 };
 use lockkeeper_packages::plans;
 use lockkeeper_workloads::{
@@ -50,8 +49,8 @@ impl Attribution {
         Ok(Self { plan, missing: missing.to_vec(), used })
     }
 
-    pub(crate) fn direct_suspects(&self, errors: &[Reason]) -> Vec<(NamedVersion, String)> {
-        self.used.direct_suspects(&self.plan, &self.missing, errors)
+    pub(crate) fn direct_suspects(&self) -> Vec<(NamedVersion, String)> {
+        self.used.direct_suspects(&self.plan, &self.missing)
     }
 
     /// Returns the units, recorded or not, whose program or unit file belongs to a package of the plan.

@@ -33,6 +33,7 @@ use crate::{
     },
     context::ExecutorContext,
     conversions::or_dbus_failed_error,
+    disturbances,
     error::WorkloadError,
 };
 
@@ -188,7 +189,7 @@ async fn charge(
             .map_err(|error| Error::failed(&error))?;
         let changed = found.changed_units();
         failures.retain(|name, _| changed.contains(name));
-        let (suspects, ties): (_, Vec<_>) = found.direct_suspects(&[]).into_iter().unzip();
+        let (suspects, ties): (_, Vec<_>) = found.direct_suspects().into_iter().unzip();
         (suspects, ties.into_iter().next(), Some(found.plan))
     };
     let names: Vec<String> = failures.keys().cloned().collect();
@@ -213,6 +214,7 @@ async fn charge(
         } else {
             names.iter().cloned().collect()
         },
+        disturbances: disturbances::find(context, *at, &Vec::from_iter(&names)).await,
         change: change.kind.is_contained().then(|| Box::new(change.clone())),
         converts: change.converts.clone(),
         others: Vec::new(),

@@ -22,6 +22,7 @@ use super::{checks, edited_config::find_edited_file, record_file, stopped_since_
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     context::{ExecutorContext, RestoreProgress},
+    disturbances,
     error::WorkloadError,
     reboot::stale,
 };
@@ -49,6 +50,7 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
     for unit in record.units.iter().filter(|unit| unit.starter == Some(WorkloadStarter::Nobody)) {
         let _ = context.systemd.keep_unit_loaded(&unit.name).await;
     }
+    disturbances::record_disks(context)?;
     state_file::write_state_file(&context.record_file, &record)?;
     let user_warnings = |(user, user_record): (&String, &WorkloadRecord)| {
         sanitize_user_messages(user, user_record.warnings.clone())

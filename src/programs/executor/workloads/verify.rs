@@ -14,10 +14,11 @@ use lockkeeper_core::{
     reason::Reason,
 };
 use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
+use lockkeeper_systemd::unit_failures::UnitFailure;
 use lockkeeper_workloads::{
     baseline::BaselineFact,
     check,
-    fail_fast::{FailureStreaks, LOADER_ERROR_LIMIT, is_loader_error},
+    fail_fast::{FailureStreaks, LOADER_ERROR_LIMIT},
     record::{SystemdUnit, Units, WorkloadRecord},
     remote_commands::{self, Callers},
     restore_policy::RestoreMode,
@@ -200,6 +201,19 @@ pub(crate) async fn verify_workloads_and_health_checks(
     Ok((report, baseline.violations))
 }
 
+/// Returns the recorded services that have started or stopped since the record was taken.
+pub(crate) async fn find_restarted_services(
+    context: &ExecutorContext,
+) -> Result<BTreeSet<String>, WorkloadError> {
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok([].into()) };
+    let names: Vec<String> = record.units.into_iter().map(|unit| unit.name).collect();
+    let mut units = context.systemd.read_units(&names).await?;
+    units.retain(|_, unit| {
+        unit.kind() == "service" && unit.last_start.max(unit.stopped_at) > Some(record.taken)
+    });
+    Ok(units.into_keys().collect())
+}
+
 fn is_message_about_workload(message: &str, workload: &str) -> bool {
     message.strip_prefix(workload).is_some_and(|rest| rest.starts_with(' '))
 }
@@ -221,8 +235,7 @@ pub(crate) async fn attribute_failures_to_packages(
     let found = cache.get(context, plan, &affected).await;
     let changed = found.map(Attribution::changed_units).unwrap_or_default();
     if let Some(found) = found {
-        (report.suspects, report.suspect_packages) =
-            found.direct_suspects(&report.failing).into_iter().unzip();
+        (report.suspects, report.suspect_packages) = found.direct_suspects().into_iter().unzip();
         report.details.dependencies = found.used.upgraded_dependencies(&found.plan);
     }
     // What runs a user's workload is unknown, and a container depends only on its engine.
@@ -242,14 +255,16 @@ pub(crate) async fn attribute_failures_to_packages(
     let lasting = violations.iter().filter(|violation| !violation.may_come_late);
     errors.extend(lasting.map(|violation| (violation.fact.name(), violation.text.clone())));
     let touched = found.map(Attribution::touched_units).unwrap_or_default();
-    let mut unloadable = Vec::new();
-    for unit in report.missing_units().filter(|unit| touched.contains(*unit)) {
-        // A service that prints more after the loader's error has only lost a helper.
-        let last = context.systemd.unit_log_tail_since_start(unit, PREVIOUS_ATTEMPT_AGE, 1).await;
-        if last.is_some_and(|line| is_loader_error(&line)) {
-            unloadable.push((format!("loading {unit}"), String::new()));
-        }
-    }
+    let recent =
+        context.systemd.unit_failures_since(clock::wall_clock_now() - PREVIOUS_ATTEMPT_AGE).await;
+    let is_unloadable = |unit: &&String| {
+        touched.contains(*unit) && recent.last.get(*unit) == Some(&UnitFailure::NotLoadable)
+    };
+    let unloadable: Vec<_> = report
+        .missing_units()
+        .filter(is_unloadable)
+        .map(|unit| (format!("loading {unit}"), String::new()))
+        .collect();
     report.conclusive = context.keeps_failing_alike(&errors, Duration::MAX).await
         || context.keeps_failing_alike(&unloadable, LOADER_ERROR_LIMIT).await;
 }

@@ -180,6 +180,7 @@ fn late_failure(change: &Change, may_roll_back: bool) -> Box<LateFailure> {
         services: [].into(),
         change: own,
         converts: change.converts.clone(),
+        disturbances: Vec::new(),
         others: Vec::new(),
     })
 }

@@ -270,13 +270,15 @@ impl StateMachine<'_> {
         let mut job = match self.state.phase.clone() {
             Phase::Failed { cause: FailureCause::Reboot, .. } => {
                 return self.ignore_event(
-                    "a requested reboot has not happened yet, but still might: reboot this machine manually (`systemctl reboot`)",
+                    "a requested reboot has not happened yet, but still might: \
+                     reboot this machine manually (`systemctl reboot`)",
                 );
             }
             Phase::Verifying { job, .. } | Phase::Failed { job, .. } => job,
             phase if phase.job_holding_slot().is_some() => {
                 return self.ignore_event(
-                    "a cycle is in progress, and no failure has been found yet: see `rebootctl explain`",
+                    "a cycle is in progress, and no failure has been found yet: \
+                     see `rebootctl explain`",
                 );
             }
             _ => {

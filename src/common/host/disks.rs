@@ -1,0 +1,80 @@
+//! Measures the file systems that updates and services write to.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use rustix::{fs::statvfs, io::Errno};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    layout::SystemPathLayout,
+    mounts::{Mount, parse_mount_table},
+};
+
+/// A question to a network file system may hang.
+const LOCAL_TYPES: [&str; 9] =
+    ["btrfs", "ext2", "ext3", "ext4", "f2fs", "tmpfs", "vfat", "xfs", "zfs"];
+const SYSTEM_DIRS: [&str; 7] = ["/boot", "/etc", "/opt", "/srv", "/tmp", "/usr", "/var"];
+/// A file system is exhausted if it has less than this left, and less than a twentieth. A program that
+/// fails to write often removes its partial file, so exactly nothing is rarely left.
+const FEW_BYTES: u64 = 32 << 20;
+const FEW_INODES: u64 = 100;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskState {
+    pub is_full: bool,
+    pub lacks_inodes: bool,
+    pub is_read_only: bool,
+    /// How many errors the file system has counted.
+    pub errors: u64,
+}
+
+/// Returns the state of each file system, by mount point.
+#[must_use]
+pub fn measure_disks(layout: &SystemPathLayout) -> BTreeMap<String, DiskState> {
+    // The executor's sandbox has most of them read-only.
+    let table = fs::read_to_string(layout.path_under_root("proc/1/mountinfo")).unwrap_or_default();
+    let is_used = |Mount { mount_point, fs_type, .. }: &Mount| {
+        mount_point == Path::new("/")
+            || (LOCAL_TYPES.contains(&fs_type.as_str())
+                && SYSTEM_DIRS.iter().any(|dir| mount_point.starts_with(dir)))
+    };
+    let measure = |mount: Mount| {
+        Some((mount.mount_point.display().to_string(), measure_disk(layout, &mount)?))
+    };
+    parse_mount_table(&table).filter(is_used).filter_map(measure).collect()
+}
+
+fn measure_disk(layout: &SystemPathLayout, mount: &Mount) -> Option<DiskState> {
+    let is_read_only =
+        mount.options.split(',').any(|option| matches!(option, "ro" | "emergency_ro"));
+    // XFS counts no errors, but shuts down after one, and then refuses this.
+    if fs::metadata(&mount.mount_point)
+        .is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::IO))
+    {
+        return Some(DiskState { errors: u64::MAX, ..DiskState::default() });
+    }
+    let stat = statvfs(&mount.mount_point).ok()?;
+    let is_exhausted = |left: u64, all: u64, few| !is_read_only && left < few && left < all / 20;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    Some(DiskState {
+        is_full: is_exhausted(bytes(stat.f_bavail), bytes(stat.f_blocks), FEW_BYTES),
+        lacks_inodes: is_exhausted(stat.f_favail, stat.f_files, FEW_INODES),
+        is_read_only,
+        errors: count_errors(layout, mount).unwrap_or_default(),
+    })
+}
+
+/// Reads the counters of ext4 and btrfs in sysfs.
+fn count_errors(layout: &SystemPathLayout, mount: &Mount) -> Option<u64> {
+    let device = mount.sysfs_device_dir(layout)?;
+    let (device, counters) = (device.file_name()?, layout.path_under_root("sys/fs"));
+    let list =
+        |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let btrfs = list(&counters.join("btrfs")).find(|dir| dir.join("devices").join(device).exists());
+    let files = match btrfs {
+        Some(dir) => list(&dir.join("devinfo")).map(|disk| disk.join("error_stats")).collect(),
+        None => vec![counters.join("ext4").join(device).join("errors_count")],
+    };
+    let texts: String = files.iter().filter_map(|file| fs::read_to_string(file).ok()).collect();
+    Some(texts.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum())
+}

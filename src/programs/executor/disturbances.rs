@@ -1,0 +1,124 @@
+//! Measures what else than a bad version can explain a failure: the disks, the memory, and kills.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use jiff::Timestamp;
+use lockkeeper_api::executor::InstallReport;
+use lockkeeper_containers as containers;
+use lockkeeper_core::disturbance::{Disturbance, DisturbanceKind as Kind};
+use lockkeeper_host::{
+    disks::{DiskState, measure_disks},
+    state_file::{self, StateFileError},
+};
+use lockkeeper_systemd::unit_failures::UnitFailure;
+use lockkeeper_workloads::container::ContainerEngine;
+use serde::{Deserialize, Serialize};
+
+use crate::{context::ExecutorContext, workloads::record_file};
+
+const DISKS_SCHEMA: u32 = 1;
+const EXIT_BY_SIGKILL: i64 = 137;
+
+/// The file systems as they were when the last job began.
+#[derive(Default, Serialize, Deserialize)]
+struct DisksBefore {
+    schema: u32,
+    disks: BTreeMap<String, DiskState>,
+}
+
+fn disks_path(context: &ExecutorContext) -> PathBuf {
+    context.record_file.with_file_name("disks.json")
+}
+
+pub(crate) fn record_disks(context: &ExecutorContext) -> Result<(), StateFileError> {
+    let before = DisksBefore { schema: DISKS_SCHEMA, disks: measure_disks(&context.layout) };
+    state_file::write_state_file(&disks_path(context), &before)
+}
+
+/// Returns the faults that the file systems have now. Without `before`, each read-only one counts.
+pub(crate) fn find_disk_faults(
+    context: &ExecutorContext,
+    before: Option<&BTreeMap<String, DiskState>>,
+) -> Vec<Disturbance> {
+    let mut found = Vec::new();
+    for (mount, now) in measure_disks(&context.layout) {
+        // One that was read-only all along is meant to be, and old errors stay counted after a repair.
+        let was = before.map(|before| *before.get(&mount).unwrap_or(&now)).unwrap_or_default();
+        let faults = [
+            (Kind::DiskFull, now.is_full, was.is_full),
+            (Kind::NoInodes, now.lacks_inodes, was.lacks_inodes),
+            (Kind::ReadOnly, now.is_read_only && !was.is_read_only, false),
+            (Kind::IoErrors, now.errors > was.errors, false),
+        ];
+        let present = faults.into_iter().filter(|(_, is_present, _)| *is_present);
+        found.extend(present.map(|(kind, _, is_old)| Disturbance {
+            kind,
+            subject: mount.clone(),
+            is_old,
+        }));
+    }
+    found
+}
+
+/// Returns what has disturbed the machine, lockkeeper's own units or the `failing` workloads since `since`.
+pub(crate) async fn find(
+    context: &ExecutorContext,
+    since: Timestamp,
+    failing: &[&String],
+) -> Vec<Disturbance> {
+    let before: DisksBefore = state_file::read_state_file(&disks_path(context), DISKS_SCHEMA)
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let mut found = find_disk_faults(context, Some(&before.disks));
+    let units = context.systemd.unit_failures_since(since).await;
+    let starved = units
+        .out_of_memory
+        .iter()
+        .filter(|unit| unit.starts_with("lockkeeper-") || failing.contains(unit));
+    found.extend(starved.map(|unit| Disturbance::new(Kind::OutOfMemory, unit)));
+    for name in failing.iter().filter(|name| !units.out_of_memory.contains(**name)) {
+        let kind = match units.last.get(*name) {
+            Some(UnitFailure::Killed) => Some(Kind::Killed),
+            Some(UnitFailure::TimedOut) => Some(Kind::TimedOut),
+            Some(UnitFailure::NotLoadable | UnitFailure::Other) => None,
+            None => find_kill_of_container(context, name).await,
+        };
+        found.extend(kind.map(|kind| Disturbance::new(kind, name)));
+    }
+    found
+}
+
+async fn find_kill_of_container(context: &ExecutorContext, workload: &str) -> Option<Kind> {
+    let (engine, name) = ContainerEngine::parse_workload_name(workload)?;
+    let client = containers::connect_engine(engine, &context.systemd).await.ok()??;
+    let container = client.inspect_container(name).await.ok()??;
+    let is_killed = container.exit_code == EXIT_BY_SIGKILL && !container.running;
+    if container.was_out_of_memory {
+        Some(Kind::OutOfMemory)
+    } else {
+        is_killed.then_some(Kind::Killed)
+    }
+}
+
+/// Like [`find`], since the current job began.
+pub(crate) async fn find_in_job(
+    context: &ExecutorContext,
+    failing: &[&String],
+) -> Vec<Disturbance> {
+    match record_file::load_workload_record(context) {
+        Ok(Some(record)) => find(context, record.taken, failing).await,
+        Ok(None) | Err(_) => Vec::new(),
+    }
+}
+
+/// Completes the report of an installation that has failed.
+pub(crate) async fn add_to_report(
+    context: &ExecutorContext,
+    mut report: InstallReport,
+) -> InstallReport {
+    if let InstallReport::Failed { disturbances, .. } = &mut report {
+        disturbances.extend(find_in_job(context, &[]).await);
+    }
+    report
+}
