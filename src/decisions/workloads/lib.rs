@@ -13,6 +13,7 @@ pub mod container_images;
 pub mod during_install;
 pub mod engine_commands;
 pub mod excuse;
+pub mod expected_restart;
 pub mod fail_fast;
 pub(crate) mod failures;
 pub mod in_service;

@@ -8,6 +8,7 @@ pub mod boot_loader;
 pub mod crash_log;
 pub mod initrd_tool;
 pub mod kexec;
+pub mod kexec_history;
 pub mod modules;
 pub mod passphrase;
 pub mod secure_boot;

@@ -4,12 +4,9 @@
 use lockkeeper_boot::{
     boot_loader::{self, BootDetectionError, KernelBootSpec},
     kexec,
+    kexec_history::{KEXEC_HISTORY_SCHEMA, KernelStartedBy, KexecHistory, KexecObstacle},
 };
-use lockkeeper_core::{
-    error::format_error_chain,
-    reboot::kexec::{KEXEC_HISTORY_SCHEMA, KernelStartedBy, KexecHistory, KexecObstacle},
-    time::BootId,
-};
+use lockkeeper_core::{error::format_error_chain, time::BootId};
 use lockkeeper_host::{boot, state_file};
 use lockkeeper_systemd::login::LogindRebootResponse;
 use tracing::{info, warn};

@@ -4,12 +4,11 @@
 use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_core::{
-    error::format_error_chain,
-    health::Evidence,
-    packages::plan::Plan,
-    reboot::{expected_restart::RunningServices, stale::StaleUnitAction},
+    error::format_error_chain, health::Evidence, packages::plan::Plan,
+    reboot::stale::StaleUnitAction,
 };
 use lockkeeper_stale::in_use::list_files_used_by_services;
+use lockkeeper_workloads::expected_restart::RunningServices;
 use tracing::info;
 
 use crate::{

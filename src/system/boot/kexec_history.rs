@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::BootId;
+use lockkeeper_core::time::BootId;
 
 /// The format version of the stored [`KexecHistory`].
 pub const KEXEC_HISTORY_SCHEMA: u32 = 2;
