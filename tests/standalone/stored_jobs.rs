@@ -1,5 +1,7 @@
 //! Checks that a job keeps its form in the state file.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 use lockkeeper_core::cycle::{
     command::RunCommandCallerId,
     failure::{FailureStage, Halt},

@@ -19,6 +19,7 @@ pub(crate) mod failures;
 pub mod in_service;
 pub mod instances;
 pub mod late_failures;
+pub mod losses;
 pub mod nameless;
 pub mod order;
 pub mod orphan;

@@ -113,6 +113,12 @@ pub fn sanitize_user_text(text: &str) -> String {
     sanitized_prefix(text, ControlCharReplacement::Space, MAX_USER_MESSAGE_CHARS)
 }
 
+/// Returns the user and the rest of a workload's name, if it is a user's workload.
+#[must_use]
+pub fn split_user_prefix(name: &str) -> Option<(&str, &str)> {
+    name.split_once(": ").filter(|(user, _)| !user.contains(' '))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

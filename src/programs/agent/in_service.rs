@@ -78,7 +78,8 @@ pub(super) async fn watch_services(
                 (Some(needs_polling), None) => needs_polling && poll == 0,
                 (_, Some(_)) => poll % (POLLS_BETWEEN_FULL_LOOKS / 2) == 0,
             };
-            let is_of_interest = watches_all || is_kept || state.late_failure.is_some();
+            let is_of_interest =
+                watches_all || is_kept || state.late_failure.is_some() || service.outage.is_some();
             (is_of_interest && state.phase.job_holding_slot().is_none(), watches_all, is_due)
         };
         if is_watching {

@@ -123,6 +123,8 @@ pub struct ExecutorContext {
     pub(super) has_starting_workloads: AtomicBool,
     /// Held while the memory of what the machine has been running is read and changed.
     pub(super) service_memory_lock: tokio::sync::Mutex<()>,
+    /// Held while the list of losses is changed.
+    pub(super) losses_lock: Mutex<()>,
     /// Held while container image tags are being changed.
     pub(super) retag_lock: WorkLock,
 }
@@ -159,6 +161,7 @@ impl ExecutorContext {
             kernel_helper_lock: tokio::sync::Mutex::default(),
             has_starting_workloads: AtomicBool::default(),
             service_memory_lock: tokio::sync::Mutex::default(),
+            losses_lock: Mutex::default(),
             retag_lock: WorkLock::default(),
         }
     }

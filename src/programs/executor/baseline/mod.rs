@@ -184,6 +184,24 @@ pub(crate) async fn check_network_baseline(
     report
 }
 
+/// Returns the names of those `facts` of an earlier record that are not known to hold. `record` is the present one.
+pub(crate) async fn find_failing_facts(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    running: &BTreeSet<String>,
+    facts: &[&BaselineFact],
+) -> Vec<String> {
+    let _state = context.baseline_state.lock().await;
+    let now = measure_baseline_facts(context, facts).await;
+    let holds = |fact| {
+        now.as_ref().is_ok_and(|now| {
+            BaselineComparison { record, now, running }.judge_fact(fact)
+                == BaselineFactStatus::Holds
+        })
+    };
+    facts.iter().filter(|fact| !holds(fact)).map(|fact| fact.name()).collect()
+}
+
 /// Repairs the engines whose test container had no network in the last two polls, each only once.
 pub(crate) async fn repair_failing_engines(context: &ExecutorContext) {
     let mut state = context.baseline_state.lock().await;

@@ -18,7 +18,7 @@ use lockkeeper_workloads::{
 use tracing::warn;
 
 use super::{
-    checks, late_failures,
+    checks, late_failures, losses,
     service_memory::{load_memory, save_memory},
 };
 use crate::{context::ExecutorContext, conversions::or_dbus_failed_error, error::WorkloadError};
@@ -32,6 +32,7 @@ pub(crate) async fn accept_faults(context: &ExecutorContext, names: &[&str]) -> 
     let _guard = context.service_memory_lock.lock().await;
     let mut memory = load_memory(context);
     memory.accept(names);
+    losses::edit(context, |losses| losses.accept(names))?;
     or_dbus_failed_error(save_memory(context, &memory))
 }
 
@@ -45,7 +46,7 @@ pub(crate) async fn note_verified(context: &ExecutorContext) {
     }
 }
 
-/// Looks only for late failures, unless the agent `watches_all` that the machine runs.
+/// Looks only for late failures and losses, unless the agent `watches_all` that the machine runs.
 pub(crate) async fn report_service(
     context: &ExecutorContext,
     watches_all: bool,
@@ -78,6 +79,7 @@ pub(crate) async fn report_service(
     {
         warn!("{}", format_error_chain(&error));
     }
+    losses::report_losses(context, &mut report).await?;
     Ok(report)
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod forewarnings;
 pub(crate) mod in_service;
 pub(crate) mod late_failures;
 pub(super) mod leftover;
+pub(crate) mod losses;
 pub mod network_probe;
 pub(super) mod observe;
 pub(crate) mod outlook;

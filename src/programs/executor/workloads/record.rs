@@ -10,6 +10,7 @@ use lockkeeper_stale::in_use::list_files_used_by_services;
 use lockkeeper_workloads::{
     boot::BootDependencyGraph,
     check,
+    losses::Losses,
     owner::WorkloadStarter,
     record::{Units, WorkloadRecord},
     rootless::sanitize_user_messages,
@@ -18,7 +19,9 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use super::users::StepAfterRecordRefresh;
-use super::{checks, edited_config::find_edited_file, record_file, stopped_since_record, users};
+use super::{
+    checks, edited_config::find_edited_file, losses, record_file, stopped_since_record, users,
+};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     context::{ExecutorContext, RestoreProgress},
@@ -51,6 +54,7 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
         let _ = context.systemd.keep_unit_loaded(&unit.name).await;
     }
     disturbances::record_disks(context)?;
+    losses::edit(context, Losses::begin_job)?;
     state_file::write_state_file(&context.record_file, &record)?;
     let user_warnings = |(user, user_record): (&String, &WorkloadRecord)| {
         sanitize_user_messages(user, user_record.warnings.clone())
