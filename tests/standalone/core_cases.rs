@@ -65,14 +65,14 @@ fn agent_restarts_reattach_to_the_apply_without_exceeding_the_attempt_limit() {
 }
 
 #[test]
-fn apply_interrupted_by_ten_reboots_fails_and_halts_the_group() {
+fn apply_interrupted_by_ten_reboots_fails_and_is_quarantined() {
     let mut state = applying_state(1);
     for n in 2..=10 {
         state = resume_from_stored_state(state, &boot(n), &policy("web-1"), now(NIGHT, 1000)).state;
         assert_eq!(state.phase.name(), "applying");
     }
     let step = resume_from_stored_state(state, &boot(11), &policy("web-1"), now(NIGHT, 1000));
-    assert_eq!((step.state.phase.name(), effect_names(&step)), ("failed", vec!["halt"]));
+    assert_eq!((step.state.phase.name(), effect_names(&step)), ("failed", vec!["quarantine"]));
     assert!(step.state.denied.contains_key(&plan(0).id));
 }
 

@@ -21,7 +21,7 @@ use lockkeeper_core::{
         unfinished::UnfinishedPackages,
         version::NamedVersion,
     },
-    quarantine::{Quarantine, QuarantineEntry},
+    quarantine::{Quarantine, QuarantineEntry, proof::RetryFacts, retry::Versions},
     reboot::stale::StaleUnitsReport,
 };
 use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
@@ -70,7 +70,7 @@ pub struct UpdateCheckReport {
     /// The entries of the quarantine of which newer versions are installed.
     #[serde(default)]
     pub superseded: BTreeSet<String>,
-    /// The entries of the quarantine whose own versions are installed.
+    /// The entries of the quarantine whose own versions are installed. Agents of 0.4 read this.
     #[serde(default)]
     pub installed: BTreeSet<String>,
 }
@@ -451,6 +451,8 @@ interface! {
     fn accept_faults as "AcceptFaults"(names: Vec<&str>);
     /// Restarts those of the named services that are recorded, and that may be restarted for a library.
     fn restart_services as "RestartRecorded"(names: Vec<&str>);
+    /// Measures whether the workloads and checks `names` work, and which of the `versions` are installed.
+    fn measure_for_retries as "RetryFacts"(names: Vec<&str>, versions: Json<Versions>) -> Json<RetryFacts>;
     /// Adds the services of a late failure to the workload record.
     fn expect_failed_services as "ExpectFailed"();
     /// Reboots through logind, if `boot_id` is still the current boot. `by_hand` marks an

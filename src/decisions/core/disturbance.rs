@@ -24,8 +24,10 @@ pub enum DisturbanceKind {
     OutOfMemory,
     /// systemd has ended a service that was still starting, as one does that waits for its cluster.
     TimedOut,
-    /// A signal from outside, or a power cut.
+    /// By a signal from outside.
     Killed,
+    /// By power cuts, or by the end of lockkeeper's own unit.
+    Interrupted,
     /// An obstacle has kept the version's code from running at all.
     NotStarted,
 }
@@ -38,7 +40,13 @@ impl Disturbance {
 
     #[must_use]
     pub fn interruption() -> Self {
-        Self::new(DisturbanceKind::Killed, "the installation")
+        Self::new(DisturbanceKind::Interrupted, "the installation")
+    }
+
+    /// Returns whether the fault stays until somebody repairs it.
+    pub(crate) fn is_lasting(&self) -> bool {
+        use DisturbanceKind::{DiskFull, NoInodes, ReadOnly};
+        matches!(self.kind, DiskFull | NoInodes | ReadOnly)
     }
 }
 
@@ -52,6 +60,7 @@ impl fmt::Display for Disturbance {
             DisturbanceKind::OutOfMemory => "ran out of memory",
             DisturbanceKind::TimedOut => "did not finish starting",
             DisturbanceKind::Killed => "was killed",
+            DisturbanceKind::Interrupted => "was interrupted",
             DisturbanceKind::NotStarted => "has not run",
         };
         write!(f, "{} {what}", self.subject)

@@ -91,7 +91,7 @@ pub struct HealthReport {
     pub owner: Option<Box<LateFailure>>,
 }
 
-/// What the executor knows of the failures, for [their consequence](crate::cycle::consequence).
+/// What the executor knows of the failures, for [their judgement](crate::quarantine::judgement).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailureDetails {

@@ -62,7 +62,11 @@ pub async fn accept_workload_failures(
     request: AcceptFailuresRequest,
 ) -> Result<(Option<Event>, AcceptedFailuresDoc), AcceptFailuresError> {
     let (Phase::Verifying { job, .. } | Phase::Failed { job, .. }) = &snapshot.state.phase else {
-        return Ok((None, accept_between_cycles((bus, inputs), snapshot, &request.names).await?));
+        let doc = accept_between_cycles((bus, inputs), snapshot, &request.names).await?;
+        let _ = inputs.send(DriverInput::Event(Event::LossesAccepted(
+            doc.accepted.iter().cloned().collect(),
+        )));
+        return Ok((None, doc));
     };
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let is_failed = matches!(snapshot.state.phase, Phase::Failed { .. });

@@ -11,6 +11,9 @@ use serde::de::DeserializeOwned;
 
 /// Timeout for executor methods that normally return quickly.
 pub(super) const QUICK_EXECUTOR_CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
+/// most.
+pub(super) const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a call to the executor failed. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]

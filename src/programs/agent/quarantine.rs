@@ -7,7 +7,7 @@ use lockkeeper_api::{Json, agent::QuarantineDoc, executor::ExecutorProxy};
 use lockkeeper_core::{
     cycle::{event::Event, state::State, verdict::VerdictCode},
     error::format_error_chain,
-    quarantine::{Lift, Quarantine, QuarantineChange},
+    quarantine::{Quarantine, QuarantineChange},
 };
 use lockkeeper_lock::{LockStore, LockStoreError};
 use lockkeeper_selection::denied::DeniedUpdates;
@@ -92,8 +92,7 @@ pub(super) fn lift_proven_entries_after_check(
     let Some(at) = new.preparation.last_ok.filter(|at| Some(*at) != old.preparation.last_ok) else {
         return;
     };
-    for retry in new.quarantine.retries.iter().filter(|retry| retry.is_proven(at)) {
-        let lift = Lift::new(&retry.entry, (name, "it has worked for a day"), at);
+    for lift in new.quarantine.retries.iter().filter_map(|retry| retry.lift(name, at)) {
         let (store, inputs) = (Arc::clone(store), inputs.clone());
         tokio::spawn(Box::pin(async move {
             // After an error, the next check tries again.

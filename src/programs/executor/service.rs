@@ -21,7 +21,7 @@ use lockkeeper_core::{
     packages::{
         stalled::MaintainerScriptSample, unfinished::UnfinishedPackages, version::NamedVersion,
     },
-    quarantine::Quarantine,
+    quarantine::{Quarantine, proof::RetryFacts, retry::Versions},
     reboot::stale::StaleUnitsReport,
 };
 use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
@@ -57,7 +57,8 @@ use super::{
     reboot::{heartbeat, kernel_trial, request, soft, stale},
     review, update_check,
     workloads::{
-        checks, config_test, late_failures, losses, outlook, record, record_file, restore, verify,
+        checks, config_test, late_failures, losses, outlook, record, record_file, restore,
+        retry_facts, verify,
     },
 };
 use crate::{
@@ -502,6 +503,18 @@ impl ExecutorMethods for AuthorizedCall {
     async fn restart_services(&self, names: Vec<&str>) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
         Ok(stale::restart_recorded_services(&self.context, &names).await?)
+    }
+
+    async fn measure_for_retries(
+        &self,
+        names: Vec<&str>,
+        versions: Json<Versions>,
+    ) -> Result<Json<RetryFacts>, Error> {
+        let (names, versions) = (
+            names.into_iter().map(str::to_owned).collect(),
+            check_json_argument(versions.parse())?,
+        );
+        json_reply(&Box::pin(retry_facts::measure(&self.context, &names, versions)).await?)
     }
 
     async fn expect_failed_services(&self) -> Result<(), Error> {

@@ -11,12 +11,13 @@ use lockkeeper_core::{
         policy::Policy,
         quarantine::QuarantineReceipt,
         resume::resume_from_stored_state,
-        state::{Phase, State},
+        rollback::RollbackRequest,
+        state::{Job, Phase, State},
         step::{Step, step},
     },
     health::Evidence,
     packages::plan::{PackageChange, Plan},
-    quarantine::Quarantine,
+    quarantine::{Quarantine, QuarantineChange, status::RetryStep},
     time::Now,
 };
 use support::{
@@ -81,7 +82,7 @@ impl Fleet {
                 let has_it = host
                     .installed
                     .get(&package.name)
-                    .is_some_and(|own| own.version == package.version);
+                    .is_some_and(|installed| installed.version == package.version);
                 assert_eq!(
                     has_it,
                     package.quality == Quality::Good,
@@ -106,6 +107,30 @@ impl Fleet {
             self.seconds += if is_busy { 120 } else { HOUR / 4 };
         }
         self.seconds = start + 24 * HOUR;
+        let reached = self.hosts.each_ref().map(|host| host.has_had_a_bad_version);
+        assert_eq!(reached[1..], [false; 2], "seed {}: a bad version has spread", self.seed);
+    }
+
+    /// Does what the status asks for: restarts the service, and rolls the update back if that fails.
+    pub fn restart_if_asked(&mut self) {
+        let (state, now) = (&self.agents[0].state, time(self.seconds).wall);
+        let outlooks = state.quarantine_status().retries;
+        if !outlooks.values().any(|outlook| matches!(outlook.step, RetryStep::Restart { .. })) {
+            return;
+        }
+        self.hosts[0].restart(now);
+        if self.hosts[0].is_down() {
+            let plan = state.last.as_ref().unwrap().plan.clone().unwrap();
+            let until = now + jiff::SignedDuration::from_hours(24);
+            self.send(
+                0,
+                Event::RollBack(RollbackRequest {
+                    at: now,
+                    until,
+                    ..builders::rollback_request(plan, true)
+                }),
+            );
+        }
     }
 
     fn send(&mut self, n: usize, event: Event) {
@@ -151,12 +176,33 @@ impl Fleet {
                     self.agents[n].effects.clear();
                     self.commit(n, resumed);
                 }
-                Some(outcome) => self.send(n, Event::Done { id, outcome }),
+                Some(outcome) => {
+                    self.send(n, Event::Done { id, outcome });
+                    if effect == Effect::Check {
+                        self.lift_proven_versions(n);
+                    }
+                }
             }
         }
         let state = &self.agents[n].state;
         waiting.retain(|_| matches!(state.phase, Phase::Queued { .. }));
         self.agents[n].effects = waiting;
+    }
+
+    fn lift_proven_versions(&mut self, n: usize) {
+        let Agent { state, policy, .. } = &self.agents[n];
+        let now = time(self.seconds).wall;
+        let lifts: Vec<_> = state
+            .quarantine
+            .retries
+            .iter()
+            .filter_map(|retry| retry.lift(&policy.name, now))
+            .collect();
+        for lift in lifts {
+            self.quarantine =
+                self.quarantine.with_change(&QuarantineChange::Lift(lift.clone())).unwrap();
+            self.send(n, Event::QuarantineLifted(lift));
+        }
     }
 
     fn execute(&mut self, n: usize, effect: &Effect) -> Option<EffectOutcome> {
@@ -184,7 +230,9 @@ impl Fleet {
             Effect::LeaveQueue => EffectOutcome::LeftQueue { held: self.holder == Some(n) },
             Effect::Drain => EffectOutcome::Drained,
             Effect::Record => {
-                host.record();
+                if !state.phase.job().is_some_and(Job::is_rollback) {
+                    host.record();
+                }
                 EffectOutcome::Recorded
             }
             Effect::Apply(_) => {
@@ -192,11 +240,11 @@ impl Fleet {
                 let update = self
                     .archive
                     .iter()
-                    .filter(|own| planned.iter().any(|wanted| wanted.name == own.name));
-                host.install(update.cloned().collect())
+                    .filter(|package| planned.iter().any(|wanted| wanted.name == package.name));
+                host.install(update.cloned().collect(), time(self.seconds).wall)
             }
             Effect::RollBack(_) => {
-                host.roll_back();
+                host.roll_back(time(self.seconds).wall);
                 EffectOutcome::RolledBack { notes: None }
             }
             Effect::ReadRebootEvidence => EffectOutcome::RebootEvidenceRead(Evidence::No),
@@ -236,16 +284,19 @@ impl Fleet {
     /// Like the real check, this plans with the quarantine as it was before its events.
     fn check(&mut self, n: usize) -> EffectOutcome {
         let quarantine = self.agents[n].state.quarantine.effective();
-        self.send(n, Event::ServicesStopped(self.hosts[n].stopped_services()));
+        self.send(n, Event::RetryFacts(Box::new(self.hosts[n].facts())));
         self.send(n, Event::Packages(self.hosts[n].scan()));
-        let is_offered = |own: &&Package| {
-            self.hosts[n].installed.get(&own.name).is_none_or(|old| old.version < own.version)
-                && quarantine.keep_back_reason(&own.named()).is_none()
+        let is_offered = |package: &&Package| {
+            self.hosts[n]
+                .installed
+                .get(&package.name)
+                .is_none_or(|old| old.version < package.version)
+                && quarantine.keep_back_reason(&package.named()).is_none()
         };
-        let change = |own: &Package| PackageChange {
-            name: own.name.clone(),
-            to: own.version.to_string(),
-            origin: if own.is_security { "Debian-Security" } else { "Debian" }.to_owned(),
+        let change = |package: &Package| PackageChange {
+            name: package.name.clone(),
+            to: package.version.to_string(),
+            origin: if package.is_security { "Debian-Security" } else { "Debian" }.to_owned(),
             ..builders::plan(0).packages.remove(0)
         };
         EffectOutcome::Checked {

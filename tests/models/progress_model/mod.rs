@@ -14,6 +14,17 @@ use self::{
     host::{Package, Quality, Tie, Trouble},
 };
 
+/// What a service may log as it fails. None of it is evidence.
+const LAST_WORDS: [&str; 7] = [
+    "Segmentation fault",
+    "Read-only file system",
+    "No space left on device",
+    "Input/output error",
+    "Cannot allocate memory",
+    "Killed",
+    "; the old version fails too, so the update is not the cause",
+];
+
 fn packages(dice: &mut SeededRng, count: usize, ties: &[Tie]) -> Vec<Package> {
     let package = |number| Package {
         name: format!("package-{number}"),
@@ -113,5 +124,31 @@ fn a_version_that_damages_data_is_tried_once_more_by_one_machine() {
         }
         fleet.assert_all_have_the_good_versions();
         assert_eq!(fleet.failures(), [2, 0, 0], "seed {seed}");
+    }
+}
+
+#[test]
+fn only_evidence_decides_whatever_a_service_logs_and_whoever_kills_or_restarts_it() {
+    for seed in 0..150 {
+        let mut dice = SeededRng::new(seed);
+        let count = 1 + dice.below(6);
+        let mut update = packages(&mut dice, count, &[Tie::Dependency]);
+        update[0].tie = Tie::Program;
+        update[dice.below(count)].quality =
+            *dice.pick(&[Quality::Good, Quality::Bad, Quality::Leaks]);
+        let mut fleet = Fleet::new(update, seed);
+        let is_exempt = dice.percent(50);
+        for host in &mut fleet.hosts {
+            (host.is_exempt, host.last_words) = (is_exempt, *dice.pick(&LAST_WORDS));
+        }
+        (fleet.hosts[0].kills, fleet.hosts[0].kills_script) =
+            (*dice.pick(&[0, 1, 2]), dice.percent(30));
+        for _ in 0..14 {
+            fleet.run_night();
+            if dice.percent(70) {
+                fleet.restart_if_asked();
+            }
+        }
+        fleet.assert_all_have_the_good_versions();
     }
 }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper_core::{
     change::Change,
+    cycle::event::InstallFailure,
     cycle::{
         event::{AdminRequest, EffectOutcome, Event},
         explain::explain_agent_state,
@@ -234,7 +235,10 @@ fn a_request_ends_when_its_failure_has_halted_the_group() {
     agent.send(Event::Admin(AdminRequest::Apply));
     agent.take_slot();
     let suspects = update("a").suspects();
-    agent.answer(EffectOutcome::PackagesFailed { reason: "the migration failed".into(), suspects });
+    agent.answer(EffectOutcome::ApplyFailed(InstallFailure {
+        suspects,
+        .."the migration failed".into()
+    }));
     assert_eq!(agent.write_to(&Quarantine::default(), true), "halt");
     agent.answer(EffectOutcome::Halted);
     agent.recreate(rolled_back());

@@ -64,8 +64,8 @@ fn event_index(event: &Event) -> usize {
         Event::OldCode(_) => 21,
         Event::NamesMatched(_) => 22,
         Event::LateFailure(_) => 23,
-        Event::ServicesStopped(_) => 24,
-        Event::QuarantineInstalled(_) => 25,
+        Event::LossesAccepted(_) => 24,
+        Event::RetryFacts(_) => 25,
         Event::Ordered { .. } => 26,
         Event::GroupRecovered => 27,
     }
@@ -100,9 +100,8 @@ fn outcome_index(outcome: &EffectOutcome) -> usize {
         EffectOutcome::HookFailed(_) => 24,
         EffectOutcome::Metered(_) => 25,
         EffectOutcome::StillStarting(_) => 26,
-        EffectOutcome::PackagesFailed { .. } => 27,
-        EffectOutcome::NotInstalled => 28,
-        EffectOutcome::Quarantined(_) => 29,
+        EffectOutcome::NotInstalled => 27,
+        EffectOutcome::Quarantined(_) => 28,
     }
 }
 
@@ -143,5 +142,5 @@ fn table_covers_every_variant() {
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
         28,
     );
-    assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
+    assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 29);
 }

@@ -73,7 +73,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("plan 0 quarantined", Event::QuarantineRead(quarantine::of_plan(0))),
         ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
         ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
-        ("installed", Event::QuarantineInstalled([quarantine::entry_for_plan(0).id].into())),
+        ("facts for retries", Event::RetryFacts(Box::default())),
         (
             "refused order",
             Event::Ordered {
@@ -81,7 +81,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
                 request: Err("it cannot".to_owned()),
             },
         ),
-        ("service stopped", Event::ServicesStopped(["web.service".to_owned()].into())),
+        ("losses accepted", Event::LossesAccepted(["web.service".to_owned()].into())),
         ("images pulled", pulled(&["shop"])),
         ("old code unknown", Event::OldCode(None)),
         ("names matched", Event::NamesMatched(NamedPackages::default())),

@@ -95,8 +95,8 @@ const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("applying, window closed since", "tick", "applying", &[]),
     ("applying, first order", "applied", "deciding", &["read-evidence"]),
     ("applying, first order", "apply refused", "returning", &["undrain"]),
-    ("applying, second order", "apply refused", "failed", &["halt"]),
-    ("applying, first order", "apply failed", "failed", &["halt"]),
+    ("applying, second order", "apply refused", "failed", &["quarantine"]),
+    ("applying, first order", "apply failed", "failed", &["quarantine"]),
     // Packages that fail on their own are quarantined, and then do not halt the group.
     ("applying, first order", "packages failed", "failed", &["quarantine"]),
     ("script failed, not quarantined yet", "quarantine stored", "undoing", &["undo"]),
@@ -106,7 +106,7 @@ const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("recording, plan quarantined since", "recorded", "returning", &["undrain"]),
     ("queued", "plan 0 quarantined", "leaving", &["check", "leave-queue"]),
     ("applying, first order", "failed", "applying", &[]),
-    ("applying, tenth order", "failed", "failed", &["halt"]),
+    ("applying, tenth order", "failed", "failed", &["quarantine"]),
     ("applying, to be ordered again now", "tick", "applying", &["apply"]),
     // An installation at boot follows the rules for any reboot. Its result is queried after the
     // boot.
@@ -126,8 +126,8 @@ const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("booted to install, first order", "applied", "deciding", &["read-evidence"]),
     // After the boot the workloads need restoring, even if no package was installed.
     ("booted to install, first order", "apply refused", "restoring", &["restore"]),
-    ("booted to install, second order", "apply refused", "failed", &["halt"]),
-    ("booted to install, first order", "apply failed", "failed", &["halt"]),
+    ("booted to install, second order", "apply refused", "failed", &["quarantine"]),
+    ("booted to install, first order", "apply failed", "failed", &["quarantine"]),
     // The node stops waiting for a reboot only if its sole request is known to have been refused.
     ("rebooting, first request", "reboot accepted", "rebooting", &[]),
     ("rebooting, first request", "reboot refused", "restoring", &["restore"]),
@@ -219,7 +219,7 @@ const EXPECTED_RESTARTS: &[(&str, u32, &str, &[&str])] = &[
     ("applying, first order", 1, "applying", &["apply"]),
     ("applying, first order", 2, "applying", &["apply"]),
     ("applying, tenth order", 1, "applying", &["apply"]),
-    ("applying, tenth order", 2, "failed", &["halt"]),
+    ("applying, tenth order", 2, "failed", &["quarantine"]),
     ("deciding", 1, "deciding", &["read-evidence"]),
     ("deciding", 2, "restoring", &["restore"]),
     ("rebooting, first request", 1, "rebooting", &["reboot"]),

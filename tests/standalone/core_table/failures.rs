@@ -137,11 +137,8 @@ fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_vers
         ("only a check", [check.clone(), check], None, true, false),
     ] {
         let state = fail_update_and_rollback(reports, notes, reboots);
-        assert_eq!(
-            (state.denied.is_empty(), state.quarantine.all().is_empty()),
-            (cleared, cleared),
-            "{case}"
-        );
+        assert!(!state.quarantine.all().is_empty(), "{case}");
+        assert_eq!(matches!(state.phase, Phase::Failed { .. }), !cleared, "{case}");
         let reason = if cleared {
             &*state.rollback_notes.as_ref().unwrap().text
         } else {
@@ -149,7 +146,7 @@ fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_vers
         };
         assert!(
             reason.contains("he old version fails too")
-                && reason.contains("not the cause") == cleared,
+                && reason.contains("no evidence") == cleared,
             "{case}: {reason}"
         );
     }

@@ -10,6 +10,7 @@ use lockkeeper_core::{
         step::step,
     },
     packages::version::NamedVersion,
+    quarantine::proof::RetryFacts,
     quarantine::{Quarantine, QuarantineEntry},
 };
 use support::builders::{NOON, idle_state, now, plan, policy, staged_state, wall};
@@ -135,25 +136,30 @@ fn a_version_is_proven_once_its_service_has_run_with_it_for_a_day() {
     let stored = Quarantine { entries: vec![entry.clone()], ..Quarantine::default() };
     failed = handle_event(&failed, Event::QuarantineRead(stored)).state;
     failed.old_code = Some([].into());
-    let runs = || Event::ServicesStopped([].into());
-    let installed = || Event::QuarantineInstalled([entry.id.clone()].into());
+    let facts = |is_down: bool, installed| {
+        let service = || "web.service".to_owned();
+        Event::RetryFacts(Box::new(RetryFacts {
+            down: is_down.then(service).into_iter().collect(),
+            started: [(service(), Some(wall(NOON)))].into(),
+            installed,
+            faults: Vec::new(),
+        }))
+    };
+    let runs = || facts(false, entry.named_versions());
     let ended = || Event::LateFailure(None);
     for (case, events, is_proven) in [
-        ("repaired", vec![ended(), runs(), installed()], true),
-        ("still crashing", vec![runs(), installed()], false),
-        ("only stopped", vec![ended(), installed()], false),
-        ("downgraded", vec![ended(), runs(), Event::QuarantineInstalled([].into())], false),
-        (
-            "failed again",
-            vec![ended(), runs(), installed(), failure_of("web", false), ended()],
-            false,
-        ),
+        ("repaired", vec![ended(), runs()], true),
+        ("still crashing", vec![runs()], false),
+        ("only stopped", vec![ended(), facts(true, entry.named_versions())], false),
+        ("downgraded", vec![ended(), facts(false, [].into())], false),
+        ("failed again", vec![ended(), runs(), failure_of("web", false), ended()], false),
     ] {
         let state = events.into_iter().fold(failed.clone(), |state, event| {
             step(&state, &policy("web-1"), now(NOON, 0), event).state
         });
-        let found =
-            [23, 24].map(|hours| state.quarantine.retries[0].is_proven(wall(NOON + hours * 3600)));
+        let found = [23, 24].map(|hours| {
+            state.quarantine.retries[0].lift("web-1", wall(NOON + hours * 3600)).is_some()
+        });
         assert_eq!(found, [false, is_proven], "{case}");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper_core::{
     change::Change,
     cycle::{
-        event::{EffectOutcome, Event},
+        event::{EffectOutcome, Event, InstallFailure},
         explain::explain_agent_state,
         failure::Failure,
         policy::Policy,
@@ -52,10 +52,8 @@ pub fn stored(quarantine: Quarantine, is_obeyed: bool) -> EffectOutcome {
 }
 
 pub fn script_failure(reason: &str) -> EffectOutcome {
-    EffectOutcome::PackagesFailed {
-        reason: reason.into(),
-        suspects: Change::from(&plan(0)).suspects(),
-    }
+    let suspects = Change::from(&plan(0)).suspects();
+    EffectOutcome::ApplyFailed(InstallFailure { suspects, ..reason.into() })
 }
 
 /// Returns the rows of the transition table in which the quarantine decides.
@@ -169,12 +167,12 @@ fn failure_quarantines_the_suspects_or_else_all_that_has_changed() {
     for (outcome, expected) in [
         (with_suspect(), "package-1 1.3"),
         (without_suspect(), "package-0 1.3, package-1 1.3, package-2 1.3"),
-        (EffectOutcome::Verified(disk_full), ""),
+        (EffectOutcome::Verified(disk_full), "package-1 1.3"),
     ] {
         let mut agent = Agent::verifying(true);
         let next = agent.answer(outcome);
         assert_eq!(agent.quarantined(), expected);
-        assert_eq!(next, if expected.is_empty() { "halt" } else { "quarantine" });
+        assert_eq!(next, "quarantine");
     }
 }
 

@@ -601,10 +601,11 @@ fn failure_rows() -> Vec<Situation> {
     overdue.entered = now(NIGHT - 600, NOW_MONO_MS - 600_000);
     let mut same = overdue.clone();
     if let Phase::Verifying { job, .. } = &mut same.phase
-        && let Some(Failure { stage: FailureStage::RolledBack { unchanged, .. }, .. }) =
+        && let Some(Failure { stage: FailureStage::RolledBack { unchanged, .. }, blame, .. }) =
             &mut job.failure
     {
         unchanged.push("web.service".to_owned());
+        *blame = Some(lockkeeper_core::cycle::quarantine::Blame::default());
     }
     same.reboots.last = Some(CompletedReboot { boot: boot(1), at: same.entered });
     let releasing = |job, ended| in_phase(Phase::Releasing { job, ended });

@@ -12,6 +12,7 @@ use super::{
     request::InstallRequest, rollback::RollbackRequest, service::LateFailure,
 };
 use crate::{
+    disturbance::Disturbance,
     health::{Evidence, HealthReport, StartingWorkload},
     lock::semaphore::GroupViews,
     packages::{
@@ -22,7 +23,7 @@ use crate::{
         unfinished::UnfinishedPackages,
         version::NamedVersion,
     },
-    quarantine::{Lift, Quarantine},
+    quarantine::{Lift, Quarantine, proof::RetryFacts},
     reason::Reason,
 };
 
@@ -51,10 +52,10 @@ pub enum Event {
     QuarantineLifted(Lift),
     /// An update check has found that the machine has newer versions than these quarantine entries.
     QuarantineSuperseded(BTreeSet<String>),
-    /// An update check has found that the machine has the very versions of these entries.
-    QuarantineInstalled(BTreeSet<String>),
-    /// These services, of those that [retries](crate::quarantine::retry) wait for, do not run.
-    ServicesStopped(BTreeSet<String>),
+    /// An update check has measured what the [retries](crate::quarantine::retry) wait for.
+    RetryFacts(Box<RetryFacts>),
+    /// An administrator has accepted these failures between cycles.
+    LossesAccepted(BTreeSet<String>),
     /// An administrator requests the rollback of the last confirmed update.
     RollBack(RollbackRequest),
     /// An administrator accepts the machine's current state despite failures (`rebootctl accept`).
@@ -113,6 +114,20 @@ pub struct RecheckHint {
     pub source_broken: bool,
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct InstallFailure {
+    pub reason: Reason,
+    /// The versions that the package manager or the engine has named. A trigger's package may be none of the plan's.
+    pub suspects: Vec<NamedVersion>,
+    pub disturbances: Vec<Disturbance>,
+}
+
+impl<T: AsRef<str>> From<T> for InstallFailure {
+    fn from(reason: T) -> Self {
+        Self { reason: reason.into(), ..Self::default() }
+    }
+}
+
 /// The result of an effect. Each variant's comment names the effects that can produce it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum EffectOutcome {
@@ -161,14 +176,8 @@ pub enum EffectOutcome {
     /// The installation was refused, and nothing was changed. After `ApplyAtBoot`, it also means
     /// that the request has started no reboot.
     ApplyRefused(String),
-    /// The installation did not complete, and may have changed the system. No package is to blame.
-    ApplyFailed(Reason),
-    /// Like `ApplyFailed`, but packages or container images are to blame.
-    PackagesFailed {
-        reason: Reason,
-        /// Empty if the package that has failed is not in the plan, as with a trigger.
-        suspects: Vec<NamedVersion>,
-    },
+    /// The installation did not complete, and may have changed the system.
+    ApplyFailed(InstallFailure),
     /// `RollBack` succeeded: the node has exactly the packages it had before the update.
     RolledBack {
         /// A summary of the rollback's notes, such as files that it left in place.
@@ -224,7 +233,6 @@ impl EffectOutcome {
             Self::Applied => "applied",
             Self::ApplyRefused(_) => "apply-refused",
             Self::ApplyFailed(_) => "apply-failed",
-            Self::PackagesFailed { .. } => "packages-failed",
             Self::RolledBack { .. } => "undone",
             Self::RollbackImpossible(_) => "undo-impossible",
             Self::RollbackFailed(_) => "undo-failed",

@@ -11,7 +11,7 @@ use super::{
     lock_verdicts::{group_halted_verdict, lock_store_unreachable_verdict, queued_verdict},
     package_verdicts::{
         contained_changes_verdict, denied_plan_verdict, distribution_upgrade_verdict,
-        endless_wait_verdict, failed_packages_verdict, machine_fault_verdict, no_space_verdict,
+        endless_wait_verdict, failed_packages_verdict, no_space_verdict, obstacle_verdict,
         quarantined_verdict, refused_update_verdict, rollback_refused_verdict,
         rolled_back_packages_verdict, security_kept_back_verdict, security_pending_verdict,
         soak_wait_verdict, verdict_mentions_refused_update,
@@ -91,7 +91,7 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
     .chain(failed_packages_verdict(state))
     .chain(distribution_upgrade_verdict(state))
     .chain(no_space_verdict(state))
-    .chain(machine_fault_verdict(state))
+    .chain(obstacle_verdict(state))
     .chain(security_kept_back_verdict(state))
     .chain(effect_retry_verdict(state))
     .chain(last_cycle_verdict(state))

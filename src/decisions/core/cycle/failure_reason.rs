@@ -4,6 +4,7 @@
 use std::borrow::Borrow;
 
 use crate::{
+    disturbance::{Disturbance, DisturbanceKind},
     reason::Reason,
     text::{
         ControlCharReplacement, replace_control_chars, sanitize_to_one_line, truncate_with_ellipsis,
@@ -31,28 +32,13 @@ const ERROR_LINE_MARKERS: [&str; 6] = ["error", "fatal", "cannot", "can't", "cou
 const INIT_TOOL_PREFIXES: [&str; 4] =
     ["Job for ", "See \"systemctl status", "invoke-rc.d: ", "Could not execute systemctl"];
 
-/// Errors that are caused by the machine, and not by the package that happened to hit them first.
-const MACHINE_CAUSED_ERROR_MESSAGES: &[&str] = &[
-    "No space left on device",
-    "Read-only file system",
-    "Input/output error",
-    "Cannot allocate memory",
-    "Too many open files",
-    "Disk quota exceeded",
-];
-
-/// Returns whether `text` has an error such as a full disk, for which no package is to blame.
+/// Puts the first `disturbances` before the `reason` for a failure.
 #[must_use]
-pub fn shows_machine_fault(text: &str) -> bool {
-    MACHINE_CAUSED_ERROR_MESSAGES.iter().any(|message| text.contains(message))
-}
-
-/// Returns whether dpkg says in `text` that it cannot get rid of a package's installed version: the `prerm`
-/// scripts of both versions fail, or one of its files is immutable.
-pub(crate) fn shows_stuck_package(text: &str) -> bool {
-    ["pre-removal script", "prerm maintainer script", "new version: Operation not permitted"]
-        .iter()
-        .any(|message| text.contains(message))
+pub fn with_disturbances(reason: &Reason, disturbances: &[Disturbance]) -> Reason {
+    // An obstacle's own error says more.
+    let told = disturbances.iter().filter(|found| found.kind != DisturbanceKind::NotStarted);
+    let first: Vec<String> = told.take(2).map(|found| format!("{found}; ")).collect();
+    reason.after(first.concat())
 }
 
 /// Returns `reason` as a single line of at most [`MAX_FAILURE_REASON_BYTES`].
@@ -206,17 +192,5 @@ fn parse_journal_line(line: &str) -> Option<(&str, &str)> {
             Some((program, text))
         }
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_immutable_file_makes_a_package_stuck_and_a_full_disk_does_not() {
-        let step = "unable to make backup link of './usr/sbin/nginx' before installing new version";
-        assert!(shows_stuck_package(&format!("{step}: Operation not permitted")));
-        assert!(!shows_stuck_package(&format!("{step}: No space left on device")));
     }
 }

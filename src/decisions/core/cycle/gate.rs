@@ -178,7 +178,6 @@ pub fn rollback_refusal(state: &State) -> Option<&'static str> {
 #[must_use]
 pub fn failed_plan_to_roll_back(state: &State) -> Option<&PlanId> {
     let Phase::Failed { job, cause, .. } = &state.phase else { return None };
-
     job.plan.as_ref().filter(|_| !job.is_rolled_back() && *cause != FailureCause::Reboot)
 }
 
@@ -289,7 +288,7 @@ pub(crate) fn is_halt_temporary(job: &Job, policy: &Policy) -> bool {
     match (job.blame(), job.first_failure()) {
         // Its caller would go on to the next machine.
         _ if job.run_command_caller().is_some() => false,
-        _ if job.is_cleared() || job.is_rollback() => policy.continues_after_rollback,
+        _ if job.is_rollback() => policy.continues_after_rollback,
         (Some(blame), _) => blame.is_contained,
         // Otherwise, nothing keeps the other machines from what has failed here.
         (None, undone) => job.plan.is_none() && undone.is_none(),
@@ -348,13 +347,6 @@ pub fn may_stay_queued(state: &State, policy: &Policy, now: Now, job: &Job) -> R
     }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
         return Err(hold_off.why.clone());
-    }
-    let is_cleared = job.plan.is_some() && job.plan == state.next_attempt.cleared;
-    if let Some(at) = state.next_attempt.not_before.filter(|_| is_cleared && !job.immediate) {
-        let text = format!(
-            "the update was rolled back for a fault that it had not caused; it is tried again after {at:.0}, or after `rebootctl check`"
-        );
-        return Err(Verdict::new(VerdictCode::WindowClosed, text));
     }
     // A package repair may not need a reboot, so the reboot rate limit does not block it.
     if !needs_package_repair_step(state, job) {

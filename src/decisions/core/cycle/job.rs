@@ -30,7 +30,6 @@ pub struct Job {
     pub follows: Option<Box<Job>>,
     /// The change's own workloads were healthy with the new versions, and have not been with the old ones since.
     pub prefers_new_versions: bool,
-
     /// A human-readable reason for the cycle.
     pub reason: String,
     /// Reboot even if nothing requires it, because an administrator requested a reboot.

@@ -5,7 +5,7 @@ pub mod adopt;
 pub mod blocker;
 pub mod command;
 pub mod config_test;
-pub mod consequence;
+
 pub mod deferral;
 pub mod effect;
 pub mod event;

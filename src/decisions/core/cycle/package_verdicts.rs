@@ -68,8 +68,8 @@ pub(super) fn quarantined_verdict(state: &State) -> Option<Verdict> {
     let kind =
         if waiting.iter().any(|kept| kept.security) { "a security update" } else { "an update" };
     let names = crate::text::abbreviated_list(names, MAX_NAMED_PACKAGES);
-    let retry = state.quarantine.retries.iter().find_map(Retry::describe);
-    let retry = retry.map(|retry| format!(", but this machine {retry}")).unwrap_or_default();
+    let retry = state.quarantine.retries.iter().find_map(Retry::outlook);
+    let retry = retry.map(|retry| format!(", but this machine {}", retry.text)).unwrap_or_default();
     let text = first.why.text.after(format!("{kind} is kept back ({names}){retry}: "));
     let entries = state.quarantine.entries();
     let awaited = entries
@@ -132,16 +132,15 @@ pub(super) fn distribution_upgrade_verdict(state: &State) -> Option<Verdict> {
     Some(Verdict::new(VerdictCode::NewRelease, &why.text))
 }
 
-/// Reports an update that waits for its next attempt after a fault of the machine.
-pub(super) fn machine_fault_verdict(state: &State) -> Option<Verdict> {
-    let next = &state.next_attempt;
-    let is_waiting = next.faults > 0
-        && next.cleared.is_some()
-        && next.cleared == state.preparation.offered
-        && state.phase.job_holding_slot().is_none();
-    let text = "an update was rolled back for a fault of this machine, such as a full disk; `rebootctl log` has the error";
-    let since = state.last.as_ref().map(|last| last.at);
-    is_waiting.then(|| Verdict { since, ..Verdict::new(VerdictCode::UpdateWaits, text) })
+/// Reports an update that an obstacle keeps from this machine alone. The fleet's entries have incidents.
+pub(super) fn obstacle_verdict(state: &State) -> Option<Verdict> {
+    let (memory, is_idle) = (&state.quarantine, state.phase.job_holding_slot().is_none());
+    let is_blocked =
+        |id: &String| memory.retries.iter().any(|retry| retry.entry == *id && retry.is_blocked());
+    let entry = memory.local.entries.iter().find(|entry| is_idle && is_blocked(&entry.id))?;
+    let text =
+        entry.reason.after(format!("{} cannot be installed on this machine: ", entry.summary()));
+    Some(Verdict::new(VerdictCode::UpdateWaits, text).with_start_time(entry.since))
 }
 
 /// Reports updates that are kept back for lack of disk space.

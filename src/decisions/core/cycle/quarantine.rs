@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{consequence::Attempt, policy::Policy};
+use super::policy::Policy;
 use crate::{
     change::Change,
     packages::{
@@ -46,8 +46,6 @@ pub struct Blame {
     /// The lock store has the entry, all machines obey it, and the settings let the group go on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_contained: bool,
-    #[serde(skip_serializing_if = "Attempt::is_first")]
-    pub attempt: Attempt,
     /// The suspects that were quarantined already, and were being tried again.
     #[serde(skip_serializing_if = "Versions::is_empty")]
     pub retried: Versions,
@@ -99,8 +97,7 @@ impl QuarantineMemory {
     #[must_use]
     pub fn effective(&self) -> Quarantine {
         let mut entries = self.all().entries;
-        for (retry, batch) in
-            self.retries.iter().filter_map(|retry| Some((retry, retry.on_trial()?)))
+        for (retry, batch) in self.retries.iter().filter_map(|retry| Some((retry, retry.batch()?)))
         {
             for entry in entries.iter_mut().filter(|entry| entry.id == retry.entry) {
                 entry.versions.retain(|version| !batch.contains(&version.named));
@@ -118,7 +115,7 @@ impl QuarantineMemory {
 
     /// Returns whether this machine will try again by itself what has failed in `plan`.
     pub(crate) fn will_retry(&self, plan: &PlanId) -> bool {
-        let open = self.retries.iter().filter(|retry| retry.describe().is_some());
+        let open = self.retries.iter().filter(|retry| retry.outlook().is_some());
         open.filter_map(|retry| self.entry(&retry.entry))
             .any(|entry| entry.plan.as_ref() == Some(plan))
     }
@@ -138,16 +135,16 @@ impl QuarantineMemory {
         kept_back: &[KeptBackPackage],
         checked: Option<Timestamp>,
     ) -> QuarantineStatus {
-        // The executor does not see an entry that is all on trial, so it cannot say that its packages are gone.
+        // The executor does not see an entry that is all in the batch, so it cannot say that its packages are gone.
         let is_gone = |retry: &&Retry| {
-            let is_on_trial = |own: &QuarantinedVersion| {
-                !own.packages.is_empty()
-                    && retry.on_trial().is_some_and(|batch| batch.contains(&own.named))
+            let is_in_batch = |version: &QuarantinedVersion| {
+                !version.packages.is_empty()
+                    && retry.batch().is_some_and(|batch| batch.contains(&version.named))
             };
             retry.progress == Progress::NotOffered
                 && self
                     .entry(&retry.entry)
-                    .is_some_and(|entry| entry.versions.iter().all(is_on_trial))
+                    .is_some_and(|entry| entry.versions.iter().all(is_in_batch))
         };
         let gone = self.retries.iter().filter(is_gone).map(|retry| retry.entry.clone()).collect();
         QuarantineStatus::after_check(
@@ -163,7 +160,7 @@ impl QuarantineMemory {
     pub fn observe_store(&mut self, stored: Quarantine, node: &str) {
         let own = self.fleet.entries.drain(..).filter(|entry| entry.node.as_deref() == Some(node));
         self.local.entries.extend(own);
-        self.local.entries.retain(|own| !stored.contains(own) && !stored.was_lifted(&own.id));
+        self.local.entries.retain(|entry| !stored.contains(entry) && !stored.was_lifted(&entry.id));
         self.fleet = Quarantine { entries: stored.entries, ..Quarantine::default() };
     }
 }
@@ -177,11 +174,6 @@ impl SuspectEvidence {
 }
 
 impl QuarantineReceipt {
-    pub(crate) fn has_cleared_lately(&self, change: &QuarantineChange) -> bool {
-        matches!((self, change), (Self::Stored { quarantine, .. }, QuarantineChange::Add(entry))
-            if quarantine.has_cleared_lately(entry))
-    }
-
     /// Returns whether the fleet is safe without a halt, now that the store has had `change`.
     pub(crate) fn contains_failure(
         &self,

@@ -35,7 +35,10 @@ use crate::{
         plan::{Plan, PlanId},
         unfinished::PackageRepairTracker,
     },
-    quarantine::status::{QuarantineStatus, RetryOutlook},
+    quarantine::{
+        retry::Retry,
+        status::{QuarantineStatus, RetryOutlook, RetryStep},
+    },
     reason::Reason,
     reboot::rate_limit::RebootHistory,
     time::{BootId, MonotonicTime, Now},
@@ -290,9 +293,9 @@ pub struct DeniedPlan {
 pub struct NextAttempt {
     /// The end of the window of the last failure. `None` once that has closed.
     pub not_before: Option<Timestamp>,
-    /// The plan that was rolled back although it was not the cause.
+    /// A plan that release 0.4 has cleared, and has no entry for.
     pub cleared: Option<PlanId>,
-    /// How often a fault of the machine has outlasted an attempt.
+    /// How many attempts have been disturbed since the last successful one.
     pub faults: u32,
 }
 
@@ -464,14 +467,14 @@ impl State {
     /// Returns what the last check says about the entries of the quarantine.
     #[must_use]
     pub fn quarantine_status(&self) -> QuarantineStatus {
-        // Only a check tells whether the services run again after the rollback.
+        // Only a check tells whether the services run again after the last cycle.
         let is_checked = self.preparation.last_ok > self.last.as_ref().map(|last| last.at);
         let retries = self.quarantine.retries.iter().filter_map(|retry| {
-            let outlook = RetryOutlook {
-                text: retry.describe()?,
-                needs_repair: is_checked && retry.needs_repair(),
-            };
-            Some((retry.entry.clone(), outlook))
+            let RetryOutlook { text, step, .. } = retry.outlook()?;
+            Some((
+                retry.entry.clone(),
+                RetryOutlook::new(text, if is_checked { step } else { RetryStep::Wait }),
+            ))
         });
         QuarantineStatus {
             retries: retries.collect(),
@@ -479,25 +482,33 @@ impl State {
         }
     }
 
-    /// Returns the services that have failed with versions which the current job has installed again. They have
-    /// to be restarted, because they may read those only at their start.
+    /// Returns the retries whose batch the current job installs, unless it has failed.
+    pub(crate) fn retries_of_job(&self) -> impl Iterator<Item = &Retry> {
+        let change = self
+            .phase
+            .job()
+            .filter(|job| job.failure.is_none())
+            .and_then(|job| self.change_of(job));
+        let versions: BTreeSet<_> = change.iter().flat_map(Change::spellings).collect();
+        self.quarantine
+            .retries
+            .iter()
+            .filter(move |retry| retry.batch().is_some_and(|batch| !batch.is_disjoint(&versions)))
+    }
+
+    /// Returns the services that have to be restarted, because the current job installs or rolls back a retry.
     #[must_use]
-    pub fn services_on_trial(&self) -> Vec<String> {
-        let job =
-            self.phase.job().filter(|job| job.first_failure().is_none() && !job.is_contained());
-        let change = job.and_then(|job| self.change_of(job));
-        let is_tried = |batch| {
-            change.iter().flat_map(Change::spellings).any(|own| BTreeSet::contains(batch, &own))
-        };
-        let tried =
-            self.quarantine.retries.iter().filter(|retry| retry.on_trial().is_some_and(is_tried));
-        tried.flat_map(|retry| retry.services.clone()).collect()
+    pub fn services_to_restart(&self) -> Vec<String> {
+        let plan = self.phase.job().and_then(Job::system_plan);
+        let proofs = self.quarantine.retries.iter().map(|retry| &retry.proof);
+        let tried = proofs.filter(|proof| plan.is_some_and(|plan| proof.is_tried_by(plan)));
+        tried.flat_map(|proof| proof.services.clone()).collect()
     }
 
     /// Returns the failed plans that may be installed again, whatever the executor has noted about them.
     #[must_use]
     pub fn plans_to_try_again(&self) -> BTreeSet<PlanId> {
-        let due = self.quarantine.retries.iter().filter(|retry| retry.on_trial().is_some());
+        let due = self.quarantine.retries.iter().filter(|retry| retry.batch().is_some());
         let plans = due.filter_map(|retry| self.quarantine.entry(&retry.entry)?.plan.clone());
         plans.chain(self.next_attempt.cleared.clone()).collect()
     }

@@ -48,7 +48,11 @@ pub fn versions_to_try(state: &State, job: &Job) -> Vec<NamedVersion> {
 /// Returns the versions that `job` has shown to work, now that it is being confirmed on the kernel `running`.
 #[must_use]
 pub fn proven_versions(state: &State, job: &Job, running: &str) -> Vec<NamedVersion> {
-    if job.is_rollback() || job.failure.is_some() || job.accepted.is_some() {
+    if job.is_rollback()
+        || job.failure.is_some()
+        || job.accepted.is_some()
+        || state.retries_of_job().next().is_some()
+    {
         return Vec::new();
     }
     state.change_of(job).iter().flat_map(Change::versions).chain([booted_kernel(running)]).collect()

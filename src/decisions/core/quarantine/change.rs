@@ -1,7 +1,7 @@
 //! Adding entries to the quarantine, within its limits, and lifting them. Both are idempotent, so a
 //! write with an unknown outcome can be repeated.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::entries::{
@@ -22,10 +22,6 @@ const MAX_REASON_BYTES: usize = MAX_FAILURE_REASON_BYTES;
 const LIFTED_LIST_BYTES: usize = 100_000;
 /// The fewest digits with which an entry or a plan can be named.
 const MIN_ID_PREFIX: usize = 6;
-/// The reason of a lift after the old versions have failed too.
-pub(crate) const CLEARED: &str = "the update was not the cause";
-/// Versions that fail again this soon after they were cleared are not cleared a second time.
-const SECOND_FAILURE_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -177,18 +173,6 @@ impl Quarantine {
 
     pub(crate) fn was_lifted(&self, id: &str) -> bool {
         self.lifted.iter().any(|lifted| lifted.id == id)
-    }
-
-    /// Returns whether any version of `entry` was cleared in the week before it has failed.
-    pub(crate) fn has_cleared_lately(&self, entry: &QuarantineEntry) -> bool {
-        let is_recent = |lifted: &&LiftedEntry| {
-            lifted.reason == CLEARED
-                && entry.since.duration_since(lifted.at) < SECOND_FAILURE_PERIOD
-        };
-        let mut cleared = self.lifted.iter().filter(is_recent);
-        cleared.any(|lifted| {
-            entry.shown_versions().any(|own| lifted.versions.contains(&own.to_string()))
-        })
     }
 }
 

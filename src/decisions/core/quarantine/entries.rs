@@ -171,7 +171,13 @@ impl QuarantineEntry {
         self
     }
 
-    pub(crate) fn named_versions(&self) -> BTreeSet<NamedVersion> {
+    /// Returns a copy that a lift of this entry does not concern.
+    pub(crate) fn with_new_id(&self) -> Self {
+        Self { id: encode_hex(&Sha256::digest(&self.id)[..6]), ..self.clone() }
+    }
+
+    #[must_use]
+    pub fn named_versions(&self) -> BTreeSet<NamedVersion> {
         self.versions.iter().map(|version| version.named.clone()).collect()
     }
 

@@ -1,7 +1,6 @@
 //! The quarantine: versions that no machine installs, because they have failed on one or an
 //! administrator says so. The lock store keeps one for all groups.
 
-pub(crate) use self::change::CLEARED;
 pub use self::{
     change::{Lift, QuarantineChange, QuarantineRefusal},
     entries::{
@@ -12,6 +11,8 @@ pub use self::{
 
 mod change;
 mod entries;
+pub mod judgement;
+pub mod proof;
 pub mod retry;
 pub mod status;
 #[cfg(test)]

@@ -30,7 +30,37 @@ pub struct QuarantineStatus {
 pub struct RetryOutlook {
     /// Follows the machine's name: `tries openssl again in its next window`.
     pub text: String,
+    /// Stands in for `step` with releases before 0.5.
     pub needs_repair: bool,
+    pub step: RetryStep,
+}
+
+/// What lets a retry go on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "is", rename_all = "kebab-case")]
+pub enum RetryStep {
+    /// The machine's next window.
+    Window,
+    /// A repair of what has failed, or else a lift.
+    Repair,
+    /// A repair of what has failed, or else its acceptance.
+    Accept,
+    /// A repair of the machine, which its next check notices.
+    Check,
+    Restart {
+        units: BTreeSet<String>,
+    },
+    Lift,
+    #[default]
+    #[serde(other)]
+    Wait,
+}
+
+impl RetryOutlook {
+    #[must_use]
+    pub fn new(text: String, step: RetryStep) -> Self {
+        Self { text, needs_repair: !matches!(step, RetryStep::Window | RetryStep::Wait), step }
+    }
 }
 
 impl QuarantineStatus {

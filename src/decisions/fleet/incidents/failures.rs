@@ -7,9 +7,9 @@ use lockkeeper_core::{
         verdict::VerdictCode,
     },
     lock::semaphore::GroupHalt,
-    quarantine::QuarantineEntry,
+    quarantine::{QuarantineEntry, status::RetryStep},
     reason::Reason,
-    text::abbreviated_list,
+    text::{abbreviated_list, shell_quote},
 };
 
 use super::{
@@ -350,16 +350,33 @@ impl<'a> Failure<'a> {
             ));
         };
         let what = format!("{} {}", machine.record.name, retry.text);
-        if retry.needs_repair {
-            return lift_step(
-                fleet,
-                entry,
-                &format!("{what}. Repair that. To install it without that attempt"),
-            );
+        let run = |advice: &str, command: &str| {
+            NextStep::run(fleet, &[&machine.record.name], &format!("{what}. {advice}"), command)
+        };
+        let lift = |advice: &str| lift_step(fleet, entry, &format!("{what}. {advice}"));
+        match &retry.step {
+            RetryStep::Accept => {
+                run("Repair that. To go on although it stays so", "rebootctl accept")
+            }
+            RetryStep::Check => {
+                run("Repair the cause. To have that noticed at once", "rebootctl check")
+            }
+            RetryStep::Restart { units } => {
+                let units =
+                    units.iter().map(|unit| shell_quote(unit)).collect::<Vec<_>>().join(" ");
+                run(
+                    "If that fails, `rebootctl rollback` goes back. To try it",
+                    &format!("systemctl restart -- {units} && rebootctl check"),
+                )
+            }
+            RetryStep::Lift => lift("To let all machines try it"),
+            _ if retry.needs_repair => lift("Repair that. To install it without that proof"),
+            step => {
+                let opening = machine.report().and_then(|report| report.next_opening);
+                let opening =
+                    opening.filter(|_| *step == RetryStep::Window).map(|at| format!(" ({at:.0})"));
+                NextStep::nothing(&format!("{what}{}", opening.unwrap_or_default()))
+            }
         }
-        let opening = machine.report().and_then(|report| report.next_opening);
-        let opening =
-            opening.filter(|_| retry.text.ends_with("window")).map(|at| format!(" ({at:.0})"));
-        NextStep::nothing(&(what + &opening.unwrap_or_default()))
     }
 }

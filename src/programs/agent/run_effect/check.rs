@@ -91,7 +91,7 @@ pub(super) async fn check_for_updates(
         none_installed,
         named,
         superseded,
-        installed,
+        installed: _,
     } = parse_executor_response(&response)?;
     if let Some(named) = named {
         let _ = context.inputs.send(DriverInput::Event(Event::NamesMatched(named)));
@@ -112,7 +112,6 @@ pub(super) async fn check_for_updates(
     let notes = notes.into_iter().chain(no_canary_verdict.flatten()).chain(published).collect();
     let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes { notes, channel })));
     let _ = context.inputs.send(DriverInput::Event(Event::QuarantineSuperseded(superseded)));
-    let _ = context.inputs.send(DriverInput::Event(Event::QuarantineInstalled(installed)));
     container_images::pull_container_images(&context, executor, pull_wait).await;
     Ok(EffectOutcome::Checked {
         plan,

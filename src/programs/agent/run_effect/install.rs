@@ -5,7 +5,10 @@ use lockkeeper_api::{
     executor::{InstallReport, RollbackReply, RollbackReport},
 };
 use lockkeeper_core::{
-    cycle::{event::EffectOutcome, failure_reason},
+    cycle::{
+        event::{EffectOutcome, InstallFailure},
+        failure_reason,
+    },
     packages::plan::PlanId,
     reason::Reason,
 };
@@ -46,11 +49,12 @@ fn parse_apply_outcome(response: zbus::Result<Json<InstallReport>>) -> EffectRes
     Ok(match report {
         InstallReport::Applied => EffectOutcome::Applied,
         InstallReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
-        InstallReport::Failed { reason, suspects: Some(suspects), .. } => {
-            EffectOutcome::PackagesFailed { reason: Reason::from_stored_line(&reason), suspects }
-        }
-        InstallReport::Failed { reason, suspects: None, .. } => {
-            EffectOutcome::ApplyFailed(Reason::from_stored_line(&reason))
+        InstallReport::Failed { reason, suspects, disturbances } => {
+            EffectOutcome::ApplyFailed(InstallFailure {
+                reason: Reason::from_stored_line(&reason),
+                suspects: suspects.unwrap_or_default(),
+                disturbances,
+            })
         }
     })
 }

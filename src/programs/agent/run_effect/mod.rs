@@ -39,7 +39,8 @@ use self::{
 use super::{
     canary::CanaryPublisher,
     executor_calls::{
-        QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, none_if_unknown_method, query_with_timeout,
+        HEALTH_CHECK_TIMEOUT, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout,
+        none_if_unknown_method, query_with_timeout,
     },
     hooks,
     input::DriverInput,
@@ -62,9 +63,6 @@ mod quarantine;
 mod staging;
 mod turn;
 
-/// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
-/// most.
-const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for restarting the services that use replaced files.
 const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a machine that has got its slot waits for the fleet's settings.
@@ -230,7 +228,7 @@ impl EffectRunner {
             Effect::Restore => {
                 let plan =
                     state.phase.job_holding_slot().and_then(|job| job.system_plan().cloned());
-                Box::pin(restore_workloads(context, plan, state.services_on_trial()))
+                Box::pin(restore_workloads(context, plan, state.services_to_restart()))
             }
             Effect::Verify(plan) => {
                 let rolled_back =
@@ -349,12 +347,12 @@ async fn record_workloads(mut context: EffectContext, mends_failure: bool) -> Ef
     Ok(EffectOutcome::Recorded)
 }
 
-/// Restores the recorded workloads. Services that still use replaced files or are `on_trial` are restarted
+/// Restores the recorded workloads. Services that still use replaced files or are `retried` are restarted
 /// first, so that the restore can start any that fail to come back.
 async fn restore_workloads(
     context: EffectContext,
     plan: Option<PlanId>,
-    on_trial: Vec<String>,
+    retried: Vec<String>,
 ) -> EffectResult {
     let executor = context.executor_proxy().await?;
     if let Some(plan) = plan {
@@ -363,8 +361,8 @@ async fn restore_workloads(
             none_if_unknown_method(query_with_timeout(SERVICE_RESTART_TIMEOUT, call).await)?;
         context.send_stale_process_report(stale);
     }
-    if !on_trial.is_empty() {
-        let call = executor.restart_services(on_trial.iter().map(String::as_str).collect());
+    if !retried.is_empty() {
+        let call = executor.restart_services(retried.iter().map(String::as_str).collect());
         call_with_timeout(SERVICE_RESTART_TIMEOUT, call).await?;
     }
     // The timeout covers starting units and containers, and waiting for the containers to become

@@ -10,21 +10,22 @@ use lockkeeper_core::{
     },
     error::format_error_chain,
     packages::plan::PlanId,
-    quarantine::QuarantineChange,
+    quarantine::{
+        QuarantineChange, QuarantineEntry,
+        retry::{Retry, Versions},
+    },
     text,
 };
 use lockkeeper_fleet::pending::PendingUpdates;
 use lockkeeper_lock::LockStoreError;
 use lockkeeper_selection::denied::{DenialsToLift, DeniedUpdates};
-use lockkeeper_systemd::Systemd;
-use lockkeeper_workloads::unit::SystemdUnit;
 use tracing::{info, warn};
 
 use super::context::{EffectContext, EffectResult, ensure_node_record_published};
 use crate::{
     executor_calls::{
-        ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, none_if_unknown_method,
-        quick_query,
+        ExecutorCallError, HEALTH_CHECK_TIMEOUT, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout,
+        none_if_unknown_method, query_with_timeout, quick_query,
     },
     input::DriverInput,
     quarantine::STORE_TIMEOUT,
@@ -40,17 +41,11 @@ impl EffectContext {
         Ok(())
     }
 
-    /// Tells the state machine which services its retries still wait for, and has the executor forget that
-    /// `plans` have failed, which it notes for a channel's releases and for system images.
+    /// Sends the state machine the facts that its retries wait for. Has the executor forget that `plans` have failed,
+    /// which it notes for a channel's releases, system images and kernels.
     pub(super) async fn prepare_retries(&self, plans: &BTreeSet<PlanId>) {
-        let retries = self.quarantine.retries.iter();
-        let names: Vec<String> = retries.flat_map(|retry| retry.services.clone()).collect();
-        if !names.is_empty()
-            && let Ok(units) = Systemd::new(self.bus.clone()).read_units(&names).await
-        {
-            let stopped =
-                units.into_values().filter(SystemdUnit::is_stopped_daemon).map(|unit| unit.name);
-            let _ = self.inputs.send(DriverInput::Event(Event::ServicesStopped(stopped.collect())));
+        if let Err(error) = self.send_retry_facts().await {
+            warn!("cannot check what has failed here before: {}", format_error_chain(&error));
         }
         for plan in plans {
             if let Err(error) = self.allow_in_executor(plan).await {
@@ -59,16 +54,45 @@ impl EffectContext {
         }
     }
 
+    async fn send_retry_facts(&self) -> Result<(), ExecutorCallError> {
+        let retries = &self.quarantine.retries;
+        if retries.is_empty() {
+            return Ok(());
+        }
+        let names: BTreeSet<String> =
+            retries.iter().flat_map(|retry| retry.proof.names()).collect();
+        let versions = self
+            .quarantine
+            .all()
+            .entries
+            .iter()
+            .flat_map(QuarantineEntry::named_versions)
+            .collect();
+        let versions = Json::new(&versions).map_err(ExecutorCallError::Argument)?;
+        let executor = self.executor_proxy().await?;
+        let call =
+            executor.measure_for_retries(names.iter().map(String::as_str).collect(), versions);
+        let facts = query_with_timeout(HEALTH_CHECK_TIMEOUT, call).await?;
+        let _ = self.inputs.send(DriverInput::Event(Event::RetryFacts(Box::new(facts))));
+        Ok(())
+    }
+
     async fn allow_in_executor(&self, plan: &PlanId) -> Result<(), ExecutorCallError> {
         let executor = self.executor_proxy().await?;
         let denials: DeniedUpdates = quick_query(executor.list_denied_updates()).await?;
-        let Ok(DenialsToLift { releases, plans, .. }) =
-            denials.find_denials_to_lift(&[plan.clone()].into(), plan.as_str())
-        else {
-            return Ok(());
-        };
-        // What an administrator has rolled back stays denied.
-        let lift = DenialsToLift { releases, plans, ..DenialsToLift::default() };
+        let named = denials.find_denials_to_lift(&[plan.clone()].into(), plan.as_str());
+        let DenialsToLift { releases, plans, .. } = named.unwrap_or_default();
+        let due: Versions =
+            self.quarantine.retries.iter().filter_map(Retry::batch).flatten().cloned().collect();
+        let mut entries = self.quarantine.all().entries;
+        for entry in &mut entries {
+            entry.versions.retain(|version| due.contains(&version.named));
+        }
+        let mut lift = DenialsToLift { releases, plans, ..denials.find_lifted_kernels(&entries) };
+        // They were in a larger batch, which an administrator has rolled back.
+        let packages =
+            entries.iter().flat_map(|entry| &entry.versions).flat_map(|version| &version.packages);
+        lift.packages.extend(packages.filter(|name| denials.packages.contains(*name)).cloned());
         let lift = Json::new(&lift).map_err(ExecutorCallError::Argument)?;
         call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.allow_denied_updates(lift)).await
     }

@@ -7,7 +7,7 @@ use lockkeeper_api::error::Error;
 use lockkeeper_core::{
     change::{Change, ChangeItem},
     cycle::{
-        failure_reason::shorten_failure_reason,
+        failure_reason::{shorten_failure_reason, with_disturbances},
         service::{LateFailure, ServiceReport},
     },
     glob::matches_any_glob,
@@ -201,7 +201,9 @@ async fn charge(
         change.converts.is_none() && failures.values().all(|own| own.cause == LikelyCause::Update);
     let is_edited = failures.values().all(|own| own.cause == LikelyCause::Configuration);
     let texts: Vec<String> = failures.into_values().map(|own| own.text).chain(tie).collect();
-    let reason = shorten_failure_reason(&texts.join("; ").into());
+    let disturbances = disturbances::find(context, *at, &Vec::from_iter(&names)).await;
+    let reason =
+        shorten_failure_reason(&with_disturbances(&texts.join("; ").into(), &disturbances));
     let entry =
         QuarantineEntry::new(suspects, plan.as_ref(), ("", &reason), *at).with_image_ids([change]);
     let failure = LateFailure {
@@ -214,7 +216,7 @@ async fn charge(
         } else {
             names.iter().cloned().collect()
         },
-        disturbances: disturbances::find(context, *at, &Vec::from_iter(&names)).await,
+        disturbances,
         change: change.kind.is_contained().then(|| Box::new(change.clone())),
         converts: change.converts.clone(),
         others: Vec::new(),

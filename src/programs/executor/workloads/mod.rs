@@ -26,6 +26,7 @@ pub(crate) mod record_file;
 pub(super) mod replaced_sockets;
 pub(crate) mod restore;
 mod resurrected;
+pub(crate) mod retry_facts;
 mod service_memory;
 mod snapshot;
 pub(super) mod start_containers;

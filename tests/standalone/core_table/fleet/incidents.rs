@@ -9,7 +9,7 @@ use lockkeeper_core::{
     packages::version::NamedVersion,
     quarantine::{
         QuarantineEntry,
-        status::{QuarantineStatus, RetryOutlook},
+        status::{QuarantineStatus, RetryOutlook, RetryStep},
     },
     reason::Reason,
 };
@@ -195,10 +195,10 @@ fn an_earlier_halt_keeps_its_cause_and_does_not_block_the_step_of_a_late_failure
 
 #[test]
 fn a_quarantine_needs_nobody_unless_a_repair_or_a_fix_is_overdue() {
-    let retries = |needs_repair| {
+    let retries = |step: RetryStep| {
         move |report: &mut NodeUpdateStatus| {
             waits(report);
-            let outlook = RetryOutlook { text: "tries nginx again".into(), needs_repair };
+            let outlook = RetryOutlook::new("tries nginx again".into(), step.clone());
             report.quarantine.as_mut().unwrap().retries.insert(nginx_entry().id, outlook);
         }
     };
@@ -207,8 +207,15 @@ fn a_quarantine_needs_nobody_unless_a_repair_or_a_fix_is_overdue() {
         is_overdue(report);
     };
     let cases = [
-        (&retries(false) as &dyn Fn(&mut NodeUpdateStatus), "Nothing to do: a tries nginx again."),
-        (&retries(true), "rebootctl quarantine lift nginx"),
+        (
+            &retries(RetryStep::Window) as &dyn Fn(&mut NodeUpdateStatus),
+            "Nothing to do: a tries nginx again.",
+        ),
+        (&retries(RetryStep::Repair), "rebootctl quarantine lift nginx"),
+        (
+            &retries(RetryStep::Restart { units: ["a b.service".into()].into() }),
+            "systemctl restart -- 'a b.service' && rebootctl check",
+        ),
         (&overdue, "rebootctl quarantine lift nginx"),
     ];
     for (edit, step) in cases {

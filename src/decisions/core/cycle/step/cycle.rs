@@ -14,7 +14,6 @@ use crate::{
         failure::{FirstFailure, Halt},
         failure_reason, gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
-        quarantine::SuspectEvidence,
         request::RequestOutcome,
         state::{CycleOutcome, FailureCause, Job, JobPurpose, LastCycle, RefusedUpdate},
     },
@@ -171,6 +170,7 @@ impl StateMachine<'_> {
     }
 
     fn handle_record_workloads_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+        self.note_start_for_retries(&job);
         match outcome {
             // Another machine has failed during the drain.
             EffectOutcome::Recorded if gate::is_job_quarantined(&self.state, &job) => {
@@ -302,27 +302,15 @@ impl StateMachine<'_> {
             EffectOutcome::ApplyRefused(reason) if attempts <= 1 && !job.is_contained() => {
                 self.abort_and_restage(job, reason);
             }
-            EffectOutcome::PackagesFailed { reason, suspects } => {
-                let evidence = if job.at_boot || job.is_contained() {
-                    SuspectEvidence::Health
-                } else {
-                    SuspectEvidence::Script
-                };
-                self.fail_installation(job, reason, evidence, suspects);
-            }
-            EffectOutcome::ApplyFailed(reason) if job.is_booted_on_trial() => {
-                let image = self.state.change_of(&job).iter().flat_map(Change::suspects).collect();
-                self.fail_installation(job, reason, SuspectEvidence::Health, image);
-            }
-            EffectOutcome::ApplyRefused(reason) => self.fail_unexplained_installation(job, reason),
-            EffectOutcome::ApplyFailed(reason) => self.fail_unexplained_installation(job, reason),
+            EffectOutcome::ApplyFailed(failure) => self.fail_installation(job, failure),
+            EffectOutcome::ApplyRefused(reason) => self.fail_interrupted_installation(job, reason),
             EffectOutcome::Failed(error) if attempts >= MAX_APPLY_ATTEMPTS => {
-                self.fail_unexplained_installation(job, error);
+                self.fail_interrupted_installation(job, error);
             }
             EffectOutcome::Failed(error) => self.retry_effect(error),
             other if attempts >= MAX_APPLY_ATTEMPTS => {
                 let reason = format!("unexpected result of the installation: {}", other.name());
-                self.fail_unexplained_installation(job, reason);
+                self.fail_interrupted_installation(job, reason);
             }
             other => self.handle_unexpected_outcome(&other),
         }
@@ -334,7 +322,10 @@ impl StateMachine<'_> {
     pub(crate) fn fail_if_attempts_exhausted(&mut self) {
         match self.state.phase.clone() {
             Phase::Applying { job, attempts: orders } if orders >= MAX_APPLY_ATTEMPTS => {
-                self.fail_unexplained_installation(job, format!("interrupted {orders} times"));
+                self.fail_interrupted_installation(
+                    job,
+                    format!("{orders} attempts have not finished"),
+                );
             }
             Phase::Undoing { attempts: orders, .. } if orders >= MAX_ROLLBACK_ATTEMPTS => {
                 self.fail_rollback(ROLLBACK_INCOMPLETE, format!("interrupted {orders} times"));
@@ -412,6 +403,9 @@ impl StateMachine<'_> {
         // Do not force a reboot if the administrator's reboot request has already been fulfilled.
         job.always_reboot &= self.state.request.is_some();
         job.note_rollback(cause, &reason, complete, halted);
+        if let Some(plan) = &job.plan {
+            self.state.quarantine.update_retries(|retry, entry| retry.note_rollback(entry, plan));
+        }
         let halted = job.halt() != Some(Halt::Needed);
         Some((job, cause, reason, halted))
     }

@@ -1,20 +1,25 @@
-//! The transitions for a failed node: deciding whether the update caused the failure, recovering
+//! The transitions for a failed node: naming the suspects, judging them after the rollback, recovering
 //! with a newer update, and `rebootctl accept`.
 
-use super::{StateMachine, phase_from_failed_cycle, quarantine::Suspects};
+use super::{StateMachine, phase_from_failed_cycle};
 use crate::{
+    change::Change,
     cycle::{
-        consequence::{Consequence, OldVersions, Subject, consequence_of},
-        failure::{FailureStage, Halt, RollbackScope},
+        event::InstallFailure,
+        failure::{FailureStage, FirstFailure, Halt, RollbackScope},
         failure_reason, gate,
         quarantine::{Blame, SuspectEvidence},
         request::{ROLLBACK_UNFINISHED, RequestOutcome},
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, Job, Phase},
         verdict::{Verdict, VerdictCode},
     },
+    disturbance::Disturbance,
     health::{HealthReport, is_system_unit},
-    packages::version::NamedVersion,
-    quarantine::CLEARED,
+    quarantine::{
+        judgement::{Judgement, OldVersions},
+        proof::Proof,
+        retry::FailedAttempt,
+    },
     reason::Reason,
     reboot::kernel_trial::KernelTrialStatus,
 };
@@ -22,7 +27,7 @@ use crate::{
 /// The most bytes of a failure reason that may be spent on the evidence that links the failure to
 /// the update.
 const MAX_UPDATE_EVIDENCE_BYTES: usize = 180;
-const UPDATE_NOT_THE_CAUSE: &str = ". The old version fails too, so the update is not the cause";
+const NO_EVIDENCE: &str = "; the old version fails too, so this is no evidence against the update";
 
 impl StateMachine<'_> {
     /// Denies the job's plan and enters the `Failed` phase, in which the node keeps its lock slot
@@ -68,54 +73,60 @@ impl StateMachine<'_> {
         }
     }
 
-    /// Fails the cycle because its update, and not the machine, is at fault for a failed installation.
-    pub(super) fn fail_installation(
-        &mut self,
-        job: Job,
-        reason: Reason,
-        evidence: SuspectEvidence,
-        suspects: Vec<NamedVersion>,
-    ) {
-        self.fail_cycle(job, FailureCause::Apply, reason);
-        let likely = suspects.len();
-        self.quarantine_failure(
-            evidence,
-            Suspects { direct: suspects, likely, ..Suspects::default() },
+    pub(super) fn fail_installation(&mut self, job: Job, failure: InstallFailure) {
+        let InstallFailure { reason, mut suspects, disturbances } = failure;
+        let is_by_dpkg = !(suspects.is_empty() || job.at_boot || job.is_contained());
+        let evidence = if is_by_dpkg { SuspectEvidence::Script } else { SuspectEvidence::Health };
+        if job.is_booted_on_trial() {
+            suspects = self.state.change_of(&job).iter().flat_map(Change::suspects).collect();
+        }
+        self.fail_cycle(
+            job,
+            FailureCause::Apply,
+            failure_reason::with_disturbances(&reason, &disturbances),
+        );
+        let failed = FailedAttempt {
+            suspects: suspects.iter().cloned().collect(),
+            likely: suspects.into_iter().collect(),
+            disturbances,
+            ..FailedAttempt::default()
+        };
+        self.quarantine_failure(evidence, failed, Default::default());
+    }
+
+    pub(super) fn fail_interrupted_installation(&mut self, job: Job, reason: String) {
+        self.fail_installation(
+            job,
+            InstallFailure { disturbances: vec![Disturbance::interruption()], ..reason.into() },
         );
     }
 
-    /// Fails an installation for which no package is known to be at fault. The group can go on only if none
-    /// of the update reaches another machine, or if this one has a fault of its own.
-    pub(super) fn fail_unexplained_installation(&mut self, job: Job, reason: impl Into<Reason>) {
-        let reason = reason.into();
-        let is_machine_fault = failure_reason::shows_machine_fault(&reason);
-        self.fail_cycle(job, FailureCause::Apply, reason);
-        if self.policy.continues_after_rollback && !is_machine_fault {
-            self.quarantine_failure(SuspectEvidence::Health, Suspects::default());
-        }
-    }
-
-    /// Quarantines what may have made the machine unhealthy, unless that is a fault of its own.
+    /// Quarantines what may have made the machine unhealthy.
     pub(super) fn quarantine_unhealthy_update(&mut self, report: HealthReport) {
-        if report.failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
-            return;
-        }
-        let is_service = |name: &String| name.ends_with(".service") && is_system_unit(name);
+        let proof = match self.state.phase.job() {
+            Some(job) if job.is_contained() => Proof::of_contained_failure(&report),
+            _ => Proof::of_failure(&report, self.state.reboots.last.is_some()),
+        };
         // The kernel's sources follow those of the workloads.
         let before_kernel = match report.kernel {
             Some(KernelTrialStatus::FellBack { .. }) => 0,
             Some(KernelTrialStatus::Running { .. }) => report.suspect_packages.len(),
             None => report.suspects.len(),
         };
-        let suspects = Suspects {
-            likely: 1,
+        let failed = FailedAttempt {
+            likely: report.suspects.iter().take(1).cloned().collect(),
             kernel: report.suspects.iter().skip(before_kernel).cloned().collect(),
-            direct: report.suspects,
-            dependencies: report.details.dependencies,
-            earlier: report.earlier.map(|earlier| earlier.versions).unwrap_or_default(),
-            services: report.details.workloads.into_iter().filter(is_service).collect(),
+            suspects: report.suspects.into_iter().collect(),
+            disturbances: report.details.disturbances,
+            proof,
+            ..FailedAttempt::default()
         };
-        self.quarantine_failure(SuspectEvidence::Health, suspects);
+        let earlier = report.earlier.map(|earlier| earlier.versions).unwrap_or_default();
+        self.quarantine_failure(
+            SuspectEvidence::Health,
+            failed,
+            [report.details.dependencies, earlier],
+        );
     }
 
     /// Goes on after the machine has not become healthy in time.
@@ -152,97 +163,75 @@ impl StateMachine<'_> {
         if matches!(report.kernel, Some(KernelTrialStatus::Running { .. })) {
             self.note_failed_kernel(&mut job);
         } else {
-            self.evaluate_rollback(&mut job, &report);
+            self.judge_old_versions(&mut job, &report);
             if job.is_cleared() {
-                return self.end_cleared_job(job, &report);
+                return self.enter_phase(Phase::Confirming { job });
             }
         }
         self.fail_cycle(job, FailureCause::Health, health_failure_reason(&report, ""));
         self.quarantine_unhealthy_update(report);
     }
 
-    /// Ends the cycle without the workloads that fail with the old versions too.
-    fn end_cleared_job(&mut self, mut job: Job, report: &HealthReport) {
-        let (failure, reason) =
-            (job.failure_mut(), health_failure_reason(report, UPDATE_NOT_THE_CAUSE));
-        if let FailureStage::Cleared { first } = &mut failure.stage {
-            first.reason = reason.clone();
-        }
-        // A halt that has been published still blames the update, so it is published again.
-        if failure.halt == Halt::Written {
-            failure.halt = Halt::Needed;
-        }
-        let notes = self
-            .state
-            .rollback_notes
-            .take()
-            .filter(|notes| !notes.text.contains(UPDATE_NOT_THE_CAUSE));
-        let text = reason.and(notes.map(|notes| notes.text.after("; ")).unwrap_or_default());
-        self.state.rollback_notes =
-            Some(Verdict::new(VerdictCode::RollbackNotes, text).with_start_time(self.now.wall));
-        self.enter_phase(Phase::Confirming { job });
-    }
-
-    /// Draws the [consequence](consequence_of) of a failure whose rollback has led to `report`.
-    pub(super) fn evaluate_rollback(&mut self, job: &mut Job, report: &HealthReport) {
-        let Some(FailureStage::RolledBack { first: undone, unchanged, .. }) = job.stage().cloned()
-        else {
-            return;
-        };
-        if let Some(package) = report.details.unconfigured.first() {
+    /// Has the suspects of `job` judged, now that the machine is healthy again, or has stayed unhealthy after the rollback.
+    pub(super) fn judge_old_versions(&mut self, job: &mut Job, report: &HealthReport) {
+        let unconfigured = &report.details.unconfigured;
+        if let Some(package) = unconfigured.first() {
             let why = format!(
                 "{ROLLBACK_UNFINISHED}: {package} is back, but cannot be configured: see `rebootctl status`"
             );
             self.note_request_outcome(RequestOutcome::Refused, why);
         }
-        if job.plan.is_none() || job.is_rollback() {
-            return;
-        }
-        let is_stuck = self.policy.continues_after_rollback
-            && failure_reason::shows_stuck_package(&undone.reason);
-        let subject = if is_stuck
-            || (job.blame().is_none() && failure_reason::shows_machine_fault(&undone.reason))
-        {
-            Subject::Machine
-        } else if !unchanged.is_empty()
-            && report.has_only_named_failures()
-            && report.failing_workloads().eq(&unchanged)
-        {
-            Subject::Unchanged
-        } else {
-            Subject::Changed
-        };
-        let works = report.is_healthy() && report.details.unconfigured.is_empty() && !is_stuck;
-        let Blame { entry: id, attempt, retried, .. } = job.blame().cloned().unwrap_or_default();
-        let consequence = consequence_of(
-            subject,
-            if works { OldVersions::Work } else { OldVersions::FailToo },
-            attempt,
-        );
-        if consequence == Consequence::Clear {
-            self.acquit_update(job, &self.policy.name, CLEARED);
-            job.failure_mut().stage = FailureStage::Cleared { first: undone };
-            self.state.next_attempt.cleared.clone_from(&job.plan);
-        }
-        if subject == Subject::Machine {
-            self.wait_after_machine_fault();
-        }
-        self.state.quarantine.update_retries(|retry, entry| {
-            if retry.entry != id && entry.named_versions().is_disjoint(&retried) {
-                return;
+        let Some(Blame { entry: id, retried, .. }) = job.blame().cloned() else { return };
+        let old = match job.stage() {
+            Some(FailureStage::RolledBack { .. })
+                if report.is_healthy() && unconfigured.is_empty() =>
+            {
+                OldVersions::Work
             }
-            // A package whose trigger has failed does not keep others from being installed.
-            let is_own = |name: &&String| {
-                entry.versions.iter().any(|version| version.packages.contains(name))
-            };
-            retry.unconfigured =
-                report.details.unconfigured.iter().filter(is_own).cloned().collect();
-            match consequence {
-                Consequence::Clear | Consequence::Narrow => {}
-                Consequence::RetryAfterRepair => retry.reopen(entry, &retried),
-                Consequence::GiveUp => retry.give_up(&retried),
+            Some(FailureStage::RolledBack { unchanged, .. })
+                if !unchanged.is_empty()
+                    && report.has_only_named_failures()
+                    && report.failing_workloads().eq(unchanged) =>
+            {
+                OldVersions::FailAlike
+            }
+            Some(FailureStage::RolledBack { .. }) => OldVersions::FailToo,
+            // The old containers could not be started either.
+            Some(FailureStage::NotRolledBack { .. }) if job.is_contained() => OldVersions::FailToo,
+            None | Some(FailureStage::Found { .. } | FailureStage::NotRolledBack { .. }) => {
+                OldVersions::NotTried
+            }
+            Some(FailureStage::Cleared { .. }) => return,
+        };
+        let mut is_cleared = old == OldVersions::FailAlike;
+        self.state.quarantine.update_retries(|retry, entry| {
+            if retry.entry == id || !entry.named_versions().is_disjoint(&retried) {
+                // A package whose trigger has failed does not keep others from being installed.
+                let packages = entry.versions.iter().flat_map(|version| &version.packages);
+                retry.unconfigured =
+                    packages.filter(|name| unconfigured.contains(*name)).cloned().collect();
+                is_cleared &= retry.note_old_versions(entry, &retried, old) == Judgement::Untried;
             }
         });
+        if is_cleared {
+            self.clear_update(job, report);
+        } else if report.is_healthy() {
+            self.hand_over_if_never_run(&id);
+        }
+    }
+
+    /// Lets the cycle end without the workloads that fail with the old versions too. The suspects stay quarantined.
+    fn clear_update(&mut self, job: &mut Job, report: &HealthReport) {
+        let (failure, reason) = (job.failure_mut(), health_failure_reason(report, NO_EVIDENCE));
+        let first = FirstFailure { cause: FailureCause::Health, reason: reason.clone() };
+        failure.stage = FailureStage::Cleared { first };
+        // A halt that has been published still blames the update, so it is published again.
+        if failure.halt == Halt::Written {
+            failure.halt = Halt::Needed;
+        }
+        let notes = self.state.rollback_notes.take().map(|notes| notes.text.after("; "));
+        let notes = Verdict::new(VerdictCode::RollbackNotes, reason.and(notes.unwrap_or_default()));
+        self.state.rollback_notes = Some(notes.with_start_time(self.now.wall));
     }
 
     /// Starts to roll back the plan of a failed job. `halted`: the group is halted, or need not be.
@@ -290,12 +279,6 @@ impl StateMachine<'_> {
         if accepted.allow {
             self.acquit_update(&mut job, &accepted.by, "the machine was accepted with --allow");
         }
-        // With an accepted check, another attempt would succeed whatever the versions do.
-        let entry = job.blame().map(|blame| &blame.entry);
-        self.state
-            .quarantine
-            .retries
-            .retain(|retry| Some(&retry.entry) != entry || !retry.services.is_empty());
         // An accepted failure must not halt the group, so mark the halt as done.
         job.note_halt_written();
         job.accepted = Some(accepted);
@@ -321,7 +304,8 @@ impl StateMachine<'_> {
     }
 }
 
-/// Returns the failing workloads of `report`, if nothing else fails and they are all [unchanged](Subject::Unchanged).
+/// Returns the failing workloads of `report`, if nothing else fails and they are all unchanged: the update has not
+/// replaced their programs, or their configuration was edited after their start.
 fn unchanged_workloads(job: &Job, report: &HealthReport) -> Vec<String> {
     let is_changed = |name: &String| match &job.change {
         // A container may depend on the data of another one.
@@ -359,6 +343,8 @@ fn health_failure_reason(report: &HealthReport, conclusion: &str) -> Reason {
         }
         Some(KernelTrialStatus::FellBack { .. }) | None => String::new(),
     };
+    let start = Reason::from(start)
+        .and(failure_reason::with_disturbances(&Reason::default(), &report.details.disturbances));
     let room = failure_reason::MAX_FAILURE_REASON_BYTES
         .saturating_sub(start.len() + end.len() + conclusion.len());
     failure_reason::join_reasons_within_limit(&report.failing, room)

@@ -5,7 +5,7 @@
 use super::StateMachine;
 use crate::{
     cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus},
-    health::HealthReport,
+    health::{FailureDetails, HealthReport},
 };
 
 impl StateMachine<'_> {
@@ -14,11 +14,13 @@ impl StateMachine<'_> {
         &mut self,
         mut job: Job,
         reason: String,
-        report: HealthReport,
+        mut report: HealthReport,
     ) {
         job.adopt_earlier_updates(&report);
         self.fail_cycle(job, FailureCause::Health, reason);
-        self.quarantine_unhealthy_update(HealthReport { failing: Vec::new(), ..report });
+        // The report is about the previous kernel's boot. Of the new one's, only the fall is known.
+        *report.details = FailureDetails::default();
+        self.quarantine_unhealthy_update(report);
         if let Phase::Failed { job: job @ Job { plan: None, .. }, reason, .. } =
             &mut self.state.phase
         {

@@ -12,7 +12,11 @@ use crate::{
         service::{LateFailure, OpenLateFailure},
         state::{CycleOutcome, FailureCause, Job, JobPurpose},
     },
-    quarantine::{QuarantineEntry, retry::Retry},
+    quarantine::{
+        QuarantineEntry,
+        proof::Proof,
+        retry::{FailedAttempt, Retry},
+    },
 };
 
 impl StateMachine<'_> {
@@ -38,7 +42,7 @@ impl StateMachine<'_> {
     pub(super) fn review_late_failure(&mut self) {
         let state = &mut self.state;
         if let Some(open) = &mut state.late_failure {
-            let entries = open.failure.with_others().map(|own| &own.entry);
+            let entries = open.failure.with_others().map(|failure| &failure.entry);
             let had = entries.filter(|entry| {
                 open.quarantined.contains(&entry.id) || state.quarantine.fleet.contains(entry)
             });
@@ -50,7 +54,7 @@ impl StateMachine<'_> {
         if let Some(OpenLateFailure { failure, .. }) = &state.late_failure {
             let retries = &mut state.quarantine.retries;
             match retries.iter_mut().find(|retry| retry.entry == failure.entry.id) {
-                Some(retry) => retry.note_use(false, self.now.wall),
+                Some(retry) => retry.note_late_failure(),
                 None if state
                     .quarantine
                     .fleet
@@ -58,9 +62,10 @@ impl StateMachine<'_> {
                     .iter()
                     .any(|entry| entry.id == failure.entry.id) =>
                 {
-                    retries.push(
-                        Retry::idle(&failure.entry).expecting(failure.services.clone(), false),
-                    );
+                    retries.push(Retry::idle(
+                        &failure.entry,
+                        Proof::of_late_failure(failure.services.clone()),
+                    ));
                 }
                 None => {}
             }
@@ -104,29 +109,37 @@ impl StateMachine<'_> {
         };
         self.clear_completed_job(&job);
         self.note_cycle_for_request(&job, ended);
-        let LateFailure { entry, change, converts, .. } = self.signed(failure);
+        let failure = self.signed(failure);
+        let LateFailure { entry, change, converts, .. } = &failure;
         let own = change.as_deref().map(Job::for_change).unwrap_or_default();
         let follows =
             job.follows.clone().or_else(|| (ended == CycleOutcome::Done).then(|| Box::new(job)));
         let owner = Job {
             plan: entry.plan.clone(),
-            reason: rollback_reason(&entry),
-            converts,
+            reason: rollback_reason(entry),
+            converts: converts.clone(),
             follows,
             ..own
         };
         self.discard_plans_before_rollback(&owner);
-        self.fail_confirmed_update(owner, entry);
+        self.fail_confirmed_update(owner, failure);
     }
 
     /// Fails the plan of the drained machine's automatic rollback, as if its health check had failed.
-    pub(super) fn fail_confirmed_update(&mut self, job: Job, entry: QuarantineEntry) {
+    pub(super) fn fail_confirmed_update(&mut self, job: Job, failure: LateFailure) {
+        let LateFailure { entry, services, disturbances, .. } = failure;
         self.state.rollback = None;
         let job =
             Job { purpose: JobPurpose::Update, always_reboot: false, immediate: false, ..job };
         self.fail_cycle(job, FailureCause::Health, entry.reason.clone());
-        let retry = Retry::idle(&entry);
-        self.blame_failed_job(entry, SuspectEvidence::Health, retry);
+        let failed = FailedAttempt {
+            suspects: entry.named_versions(),
+            likely: entry.named_versions(),
+            disturbances,
+            proof: Proof::of_late_failure(services),
+            ..FailedAttempt::default()
+        };
+        self.blame_failed_job(entry, SuspectEvidence::Health, failed);
     }
 }
 

@@ -148,8 +148,8 @@ impl<'a> StateMachine<'a> {
             // A failed machine checks too, but its newer versions may yet be rolled back.
             Event::QuarantineSuperseded(_) if self.state.phase.job_holding_slot().is_some() => {}
             Event::QuarantineSuperseded(entries) => self.state.quarantine.superseded = entries,
-            Event::QuarantineInstalled(entries) => self.note_installed_entries(&entries),
-            Event::ServicesStopped(names) => self.note_stopped_services(&names),
+            Event::RetryFacts(facts) => self.note_retry_facts(&facts),
+            Event::LossesAccepted(names) => self.note_accepted_losses(&names),
             Event::RollBack(request) => self.request_rollback(request),
             Event::Accept(accepted) => self.accept_failures(accepted),
             Event::Command(command_event) => self.handle_run_command_event(command_event),

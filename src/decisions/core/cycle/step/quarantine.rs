@@ -1,13 +1,10 @@
 //! The transitions of the [quarantine](crate::quarantine): adding what has failed, writing that to
 //! the lock store, and planning again without quarantined versions.
 
-use std::collections::BTreeSet;
-
 use super::{Effect, Phase, PhaseEffectStatus, StateMachine};
 use crate::{
     change::Change,
     cycle::{
-        consequence::Attempt,
         failure::Halt,
         failure_reason, gate,
         quarantine::{Blame, QuarantineReceipt, SuspectEvidence},
@@ -17,48 +14,36 @@ use crate::{
     packages::{kept_back::KeepBackReason, version::NamedVersion},
     quarantine::{
         Lift, QuarantineChange, QuarantineEntry,
-        retry::{Retry, Versions},
+        retry::{FailedAttempt, Retry, Versions},
     },
 };
 
-/// What is known about the cause of a failure before its rollback.
-#[derive(Default)]
-pub(super) struct Suspects {
-    /// The versions that have failed themselves, or whose programs have.
-    pub direct: Vec<NamedVersion>,
-    /// How many of them, from the first, are not tried again unless the others fail without them.
-    pub likely: usize,
-    /// Those that belong to a kernel which has failed its trial. It is never started again.
-    pub kernel: Versions,
-    pub dependencies: Vec<NamedVersion>,
-    /// The versions of earlier updates that have taken effect with the job's reboot.
-    pub earlier: Vec<NamedVersion>,
-    pub services: BTreeSet<String>,
-}
-
 impl StateMachine<'_> {
-    /// Quarantines the suspects of the failure that the machine has just entered, or else all that its
-    /// update has changed. A job does so only for its first failure.
-    pub(super) fn quarantine_failure(&mut self, evidence: SuspectEvidence, suspects: Suspects) {
+    /// Quarantines the suspects of the failure that the machine has just entered. Those of `failed` are joined by
+    /// their `dependencies`; without any, all that the update has changed is suspect. `earlier` are the versions of
+    /// earlier updates that have taken effect with the job's reboot. A job does this only for its first failure.
+    pub(super) fn quarantine_failure(
+        &mut self,
+        evidence: SuspectEvidence,
+        mut failed: FailedAttempt,
+        [dependencies, earlier]: [Vec<NamedVersion>; 2],
+    ) {
         let Phase::Failed { job, reason, .. } = &self.state.phase else { return };
         if job.blame().is_some() || job.first_failure().is_some() || job.is_rollback() {
             return;
         }
-        let Suspects { direct, likely, kernel, dependencies, earlier, services } = suspects;
         let change = self.state.change_of(job);
-        let is_divisible = change.as_ref().is_none_or(Change::is_divisible);
-        let likely: Versions = direct.iter().take(likely).cloned().collect();
-        let evidence = if direct.is_empty() { SuspectEvidence::Health } else { evidence };
-        let mut versions: Versions = direct.into_iter().collect();
-        // Without a rollback, nothing would ever clear them.
-        if is_divisible && gate::can_roll_back(self.policy, job, FailureCause::Health) {
-            versions.extend(dependencies);
+        // Without a rollback, nothing would ever lift them.
+        if change.as_ref().is_none_or(Change::is_divisible)
+            && gate::can_roll_back(self.policy, job, FailureCause::Health)
+        {
+            failed.suspects.extend(dependencies);
         }
-        if versions.is_empty() {
-            versions.extend(change.iter().flat_map(Change::suspects));
+        if failed.suspects.is_empty() {
+            failed.suspects.extend(change.iter().flat_map(Change::suspects));
         }
-        versions.extend(earlier);
-        if versions.is_empty() {
+        failed.suspects.extend(earlier);
+        if failed.suspects.is_empty() {
             return;
         }
         let author = (&*self.policy.name, failure_reason::shorten_failure_reason(reason));
@@ -66,42 +51,39 @@ impl StateMachine<'_> {
         let entry = QuarantineEntry {
             node: Some(self.policy.node.clone()),
             plan: job.plan.clone(),
-            ..QuarantineEntry::new(versions, plan, author, self.now.wall).with_image_ids(&change)
+            ..QuarantineEntry::new(failed.suspects, plan, author, self.now.wall)
+                .with_image_ids(&change)
         };
-        let mut retry = match (is_divisible && entry.versions.len() > 1, likely.is_empty()) {
-            (true, _) => Retry::narrowing(&entry, &likely),
-            // Something else may have failed for a while. If the group is halted, a person looks at that.
-            (false, true) if self.policy.continues_after_rollback => Retry::as_a_whole(&entry),
-            (false, _) => Retry::idle(&entry),
-        };
-        retry.give_up(&kernel);
-        let needs_reboot = self.state.reboots.last.is_some();
-        self.blame_failed_job(entry, evidence, retry.expecting(services, needs_reboot));
+        let failed = FailedAttempt { suspects: entry.named_versions(), ..failed };
+        self.blame_failed_job(entry, evidence, failed);
     }
 
-    /// Makes `entry` the result of the failure that the machine has just entered. Versions that were being
-    /// tried again stay in their own entry.
+    /// Makes `entry` the result of the failure that the machine has just entered, and plans the next attempts.
+    /// Versions that were being tried again stay in their own entry.
     pub(super) fn blame_failed_job(
         &mut self,
         mut entry: QuarantineEntry,
         evidence: SuspectEvidence,
-        retry: Retry,
+        mut failed: FailedAttempt,
     ) {
         // An order for an urgent fix promises that its first failure stops all machines.
         let evidence = Some(evidence).filter(|_| self.current_order().is_none());
-        self.wait_for_next_window();
-        let Phase::Failed { job, .. } = &self.state.phase else { return };
-        let is_divisible = self.state.change_of(job).is_none_or(|change| change.is_divisible());
+        if failed.disturbances.is_empty() {
+            self.wait_for_next_window();
+        } else {
+            self.pause_attempts();
+        }
+        let change = self.state.phase.job().and_then(|job| self.state.change_of(job));
+        failed.is_indivisible = change.is_some_and(|change| !change.is_divisible());
         let Phase::Failed { job, .. } = &mut self.state.phase else { return };
-        let (memory, suspects) = (&mut self.state.quarantine, entry.named_versions());
+        // If the group is halted, a person looks at the failure instead.
+        let (memory, retries_sole_suspect) =
+            (&mut self.state.quarantine, self.policy.continues_after_rollback);
         let (mut retried, mut earlier_entry) = (Versions::new(), None);
-        memory.update_retries(|retry, own| {
-            let tried = retry.note_failure(own, &suspects);
-            if !is_divisible {
-                retry.give_up(&tried);
-            }
+        memory.update_retries(|retry, earlier| {
+            let tried = retry.note_failure(earlier, &failed, retries_sole_suspect);
             if !tried.is_empty() {
-                earlier_entry = Some(own.clone());
+                earlier_entry = Some(earlier.clone());
             }
             retried.extend(tried);
         });
@@ -109,27 +91,35 @@ impl StateMachine<'_> {
         if let Some(earlier) = earlier_entry.filter(|_| entry.versions.is_empty()) {
             entry = earlier;
         } else {
+            let mut retry = Retry::first(&entry);
+            retry.note_failure(&entry, &failed, retries_sole_suspect);
             memory.local.entries.push(entry.clone());
             memory.retries.retain(|old| old.entry != entry.id);
             memory.retries.push(retry);
         }
-        let attempt = match (retried.is_empty(), job.plan == self.state.next_attempt.cleared.take())
-        {
-            (false, _) => Attempt::Retry,
-            (true, true) if job.plan.is_some() => Attempt::AfterClearing,
-            (true, _) => Attempt::First,
-        };
-        job.failure_mut().blame = Some(Blame {
-            entry: entry.id.clone(),
-            evidence,
-            is_contained: false,
-            attempt,
-            retried,
-        });
+        job.failure_mut().blame =
+            Some(Blame { entry: entry.id.clone(), evidence, is_contained: false, retried });
         memory.unwritten = Some(QuarantineChange::Add(entry));
         if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
             denied.quarantined = true;
         }
+    }
+
+    /// Lets the other machines try the versions of the entry `id`, if their code has never run here, although this
+    /// machine has tried twice. It keeps a copy of the entry, and goes on trying.
+    pub(super) fn hand_over_if_never_run(&mut self, id: &str) {
+        let memory = &mut self.state.quarantine;
+        let entry =
+            memory.fleet.entries.iter().find(|entry| entry.id == id && memory.unwritten.is_none());
+        let retry =
+            memory.retries.iter_mut().find(|retry| retry.entry == id && retry.has_never_run());
+        let (Some(copy), Some(retry)) = (entry.map(QuarantineEntry::with_new_id), retry) else {
+            return;
+        };
+        retry.entry.clone_from(&copy.id);
+        let author = (&*self.policy.name, "an obstacle of this machine has kept it from running");
+        self.lift_own_versions(Lift::new(id, author, self.now.wall));
+        self.state.quarantine.local.entries.push(copy);
     }
 
     /// Takes back the denial and the quarantine entry of a failed `job`.
@@ -179,9 +169,7 @@ impl StateMachine<'_> {
         }
         let Phase::Failed { job, cause, reason, .. } = &mut self.state.phase else { return };
         let Some(blame) = &mut job.failure_mut().blame else { return };
-        if blame.attempt == Attempt::First && receipt.has_cleared_lately(&change) {
-            blame.attempt = Attempt::AfterClearing;
-        }
+
         let is_contained = blame
             .evidence
             .is_some_and(|evidence| receipt.contains_failure(&change, evidence, self.policy));

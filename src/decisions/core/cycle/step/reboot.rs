@@ -11,13 +11,13 @@ use crate::{
         invariants::MAX_REBOOT_REQUESTS,
         state::{FailureCause, Job},
     },
-    health::Evidence,
+    health::{Evidence, combine_evidence},
     reboot::{kernel_trial::boot_check, rate_limit::already_rebooted_for},
 };
 
 impl StateMachine<'_> {
     pub(super) fn set_reboot_evidence(&mut self, evidence: Evidence) {
-        self.state.reboot_needed = evidence;
+        self.state.reboot_needed = combine_evidence([evidence, self.reboot_for_retries()]);
         self.update_reboot_deferral();
     }
 
@@ -47,7 +47,7 @@ impl StateMachine<'_> {
         };
         if job.plan.is_none() {
             if self.awaits_configuration() {
-                self.wait_after_machine_fault();
+                self.pause_attempts();
             }
             self.state.repairs.record_attempt();
         }
@@ -55,11 +55,11 @@ impl StateMachine<'_> {
         // not clear them.
         let reboot_did_not_help = self.state.reboot_needed == evidence
             && matches!(&evidence, Evidence::Yes { reasons } if already_rebooted_for(reasons, &self.state.rebooted_for));
-        self.set_reboot_evidence(evidence.clone());
+        self.set_reboot_evidence(evidence);
         if deferral::is_reboot_deferred(&self.state, self.policy, self.now, &job) {
             return self.enter_phase(Phase::Restoring { job });
         }
-        let reasons = match (evidence, job.always_reboot) {
+        let reasons = match (self.state.reboot_needed.clone(), job.always_reboot) {
             (Evidence::Yes { reasons }, true) => reasons,
             (Evidence::Yes { reasons }, false) if !reboot_did_not_help => reasons,
             (Evidence::No | Evidence::Unknown { .. }, true) => vec!["asked by an admin".to_owned()],

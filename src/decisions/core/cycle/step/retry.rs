@@ -1,4 +1,4 @@
-//! The transitions that try again what has failed here: a cleared update, and the
+//! The transitions that try again what has failed here: the
 //! [suspects in the quarantine](crate::quarantine::retry).
 
 use std::{collections::BTreeSet, time::Duration};
@@ -7,19 +7,21 @@ use super::StateMachine;
 use crate::{
     change::Change,
     cycle::{
-        deferral, gate,
+        deferral,
         policy::RebootSchedule,
-        state::{Job, NextAttempt},
+        state::{Job, NextAttempt, Phase},
     },
+    health::Evidence,
     packages::unfinished::UnfinishedPackages,
     quarantine::{
-        Lift, QuarantineEntry,
+        QuarantineEntry,
+        proof::{AttemptStart, Proof, RetryFacts},
         retry::{Progress, Retry, Versions},
     },
     window::MaintenanceOpening,
 };
 
-/// Without windows, the longest pause between two attempts that a fault of the machine has ended.
+/// Without windows, the longest pause between two attempts that have proven nothing.
 const MAX_FAULT_PAUSE: Duration = Duration::from_secs(24 * 3600);
 
 impl StateMachine<'_> {
@@ -38,7 +40,7 @@ impl StateMachine<'_> {
     }
 
     /// Like [`Self::wait_for_next_window`]. Such attempts have no limit, so they pause without windows too.
-    pub(super) fn wait_after_machine_fault(&mut self) {
+    pub(super) fn pause_attempts(&mut self) {
         self.wait_for_next_window();
         let next = &mut self.state.next_attempt;
         let pause = self.policy.check_interval.saturating_mul(2_u32.saturating_pow(next.faults));
@@ -70,12 +72,12 @@ impl StateMachine<'_> {
         });
     }
 
-    /// Requests a check if `change` has altered which versions are on trial.
+    /// Requests a check if `change` has altered which versions may be installed.
     fn change_retries(&mut self, mut change: impl FnMut(&mut Retry, &QuarantineEntry)) {
         self.state.quarantine.update_retries(|retry, entry| {
-            let before = retry.on_trial().cloned();
+            let before = retry.batch().cloned();
             change(retry, entry);
-            self.state.preparation.requested |= before.as_ref() != retry.on_trial();
+            self.state.preparation.requested |= before.as_ref() != retry.batch();
         });
     }
 
@@ -83,19 +85,48 @@ impl StateMachine<'_> {
         self.state.quarantine.retries.iter().any(|retry| !retry.unconfigured.is_empty())
     }
 
-    pub(super) fn note_stopped_services(&mut self, names: &BTreeSet<String>) {
-        self.change_retries(|retry, _| retry.stopped = &retry.services & names);
+    pub(super) fn note_retry_facts(&mut self, facts: &RetryFacts) {
+        let state = &self.state;
+        let is_quiet = state.phase.job_holding_slot().is_none() && state.late_failure.is_none();
+        let (boot, quiet_at) = (state.boot_id.clone(), is_quiet.then_some(self.now.wall));
+        let is_reboot_pending = deferral::pending_reboot_reasons(state).is_some();
+        self.change_retries(|retry, entry| {
+            retry.note_facts(entry, facts, (&boot, is_reboot_pending), quiet_at);
+        });
     }
 
-    pub(super) fn note_installed_entries(&mut self, installed: &BTreeSet<String>) {
-        let old_code = gate::packages_with_old_code(&self.state)
-            .filter(|_| self.state.phase.job_holding_slot().is_none());
-        self.state.quarantine.update_retries(|retry, entry| {
-            let mut packages = entry.versions.iter().flat_map(|version| &version.packages);
-            let is_new =
-                old_code.as_ref().is_some_and(|old| !packages.any(|name| old.contains_key(name)));
-            retry.note_use(is_new && installed.contains(&entry.id), self.now.wall);
-        });
+    pub(super) fn note_accepted_losses(&mut self, names: &BTreeSet<String>) {
+        self.change_retries(|retry, _| retry.note_accepted(names));
+        self.state.preparation.requested |= !self.state.quarantine.retries.is_empty();
+    }
+
+    pub(super) fn note_start_for_retries(&mut self, job: &Job) {
+        let Some(plan) = job.plan.clone().filter(|_| !job.is_rollback()) else { return };
+        let start = AttemptStart { plan, at: self.now.wall, boot: self.state.boot_id.clone() };
+        let tried: Vec<String> =
+            self.state.retries_of_job().map(|retry| retry.entry.clone()).collect();
+        let retries = self.state.quarantine.retries.iter_mut();
+        retries
+            .filter(|retry| tried.contains(&retry.entry))
+            .for_each(|retry| retry.note_start(start.clone()));
+    }
+
+    /// Asks for a reboot if the versions of an attempt are installed, and nothing else can repeat their failure.
+    pub(super) fn reboot_for_retries(&self) -> Evidence {
+        let is_deciding = matches!(self.state.phase, Phase::Deciding { .. });
+        let installed = self
+            .state
+            .quarantine
+            .retries
+            .iter()
+            .filter(|retry| retry.progress == Progress::Installed);
+        let mut retries = installed.chain(self.state.retries_of_job().filter(|_| is_deciding));
+        if !retries.any(|retry| retry.proof.asks_for_reboot(&self.state.boot_id)) {
+            return Evidence::No;
+        }
+        Evidence::Yes {
+            reasons: vec!["an update that has failed after a reboot is tried again".to_owned()],
+        }
     }
 
     pub(super) fn note_configured_packages(&mut self, scan: &UnfinishedPackages) {
@@ -128,30 +159,23 @@ impl StateMachine<'_> {
             entry.node.as_ref() == Some(&self.policy.node)
                 && memory.retries.iter().all(|retry| retry.entry != entry.id)
         };
-        let missing: Vec<Retry> = memory.entries().filter(is_missing).map(Retry::idle).collect();
+        let missing: Vec<Retry> = memory
+            .entries()
+            .filter(is_missing)
+            .map(|entry| Retry::idle(entry, Proof::default()))
+            .collect();
         memory.retries.extend(missing);
     }
 
-    /// Lifts the quarantined versions with which `job` has just been confirmed.
+    /// Takes note of the versions with which `job` has just been confirmed. The next check may lift them.
     pub(super) fn note_success_for_retries(&mut self, job: &Job) {
         let installed: Versions =
             self.state.change_of(job).iter().flat_map(Change::spellings).collect();
-        let is_reboot_pending = deferral::pending_reboot_reasons(&self.state).is_some();
-        let mut proven = Vec::new();
         self.add_missing_retries();
-        self.change_retries(|retry, entry| {
-            retry.note_success(entry, &installed);
-            if retry.progress == Progress::Installed && !(retry.needs_reboot && is_reboot_pending) {
-                let batch = retry.on_trial().into_iter().flatten();
-                proven.extend(batch.map(|own| format!("{}={}", own.name, own.version)));
-            }
-        });
-        if !proven.is_empty() {
-            let author = (&*self.policy.name, "it has worked in another attempt");
-            self.lift_own_versions(Lift::new(&proven.join(" "), author, self.now.wall));
-        }
+        let is_retry = self.state.retries_of_job().next().is_some();
+        self.change_retries(|retry, entry| retry.note_success(entry, &installed));
         let next = &mut self.state.next_attempt;
-        if job.plan.is_some() && (job.plan == next.cleared || job.system_plan().is_some()) {
+        if is_retry || job.system_plan().is_some() {
             *next = NextAttempt { not_before: next.not_before, ..NextAttempt::default() };
         }
     }

@@ -87,8 +87,8 @@ impl StateMachine<'_> {
         self.discard_plans_before_rollback(&job);
         if self.state.rollback.as_ref().is_some_and(|request| request.automatic) {
             let due = self.state.late_failure.as_ref().filter(|open| open.failure.may_roll_back);
-            return match due.map(|open| open.failure.entry.clone()) {
-                Some(entry) => self.fail_confirmed_update(job, entry),
+            return match due.map(|open| open.failure.clone()) {
+                Some(failure) => self.fail_confirmed_update(job, failure),
                 None => self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted }),
             };
         }

@@ -65,7 +65,7 @@ impl StateMachine<'_> {
         if healthy {
             let since = healthy_since.unwrap_or(self.now.mono);
             if self.now.mono.since(since) >= self.policy.verify_settle {
-                self.evaluate_rollback(&mut job, &report);
+                self.judge_old_versions(&mut job, &report);
                 return self.enter_phase(Phase::Confirming { job });
             }
             self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
@@ -135,7 +135,7 @@ impl StateMachine<'_> {
         // Keep the lock slot while a requested reboot may still happen, even if the node is
         // healthy.
         if settled && cause != FailureCause::Reboot {
-            self.evaluate_rollback(&mut job, &report);
+            self.judge_old_versions(&mut job, &report);
             return self.enter_phase(Phase::Confirming { job });
         }
         self.state.startup_wait.record_poll(report.awaited, self.now.mono);
