@@ -77,6 +77,15 @@ impl ObservedWorkloads {
         (on_demand, others)
     }
 
+    /// Returns the services that did not run before the update, and have failed since.
+    #[must_use]
+    pub fn failed_idle_services(&self, record: &WorkloadRecord) -> Vec<String> {
+        let failed = self.units.values().filter(|unit| unit.active == "failed");
+        let new =
+            failed.filter(|unit| was_idle(unit, record) && !record.failing.contains(&unit.name));
+        new.map(|unit| unit.name.clone()).collect()
+    }
+
     /// Returns the units that are failing now but were not failing before the update.
     pub fn newly_failed_units<'a>(
         &'a self,
@@ -88,11 +97,27 @@ impl ObservedWorkloads {
                 || self.failed_before.contains(&u.name)
                 || self.stop_reasons.contains_key(&u.name)
                 || u.nofail
+                || was_idle(u, record)
                 || (u.is_job() && !self.changed_units.contains(&u.name))
                 || serves_one_connection(u, record)
         };
         self.units.values().filter(move |u| u.is_failing() && !known(u))
     }
+}
+
+/// Returns whether `unit` is a service that was installed before the update, and neither ran nor waited to be
+/// activated. Package scripts and boots start such services, although a person has stopped them.
+pub(crate) fn was_idle(unit: &SystemdUnit, record: &WorkloadRecord) -> bool {
+    let file = match unit.name.split_once('@') {
+        Some((template, _)) => format!("{template}@.service"),
+        None => unit.name.clone(),
+    };
+    let is_on_demand = unit.triggered_by.iter().any(|by| record.unit(by).is_some())
+        || (!unit.bus_name.is_empty() && unit.wanted_by.is_empty());
+    record.installed.contains(&file)
+        && record.unit(&unit.name).is_none()
+        && unit.service_type != "oneshot"
+        && !is_on_demand
 }
 
 /// Returns whether `unit` is a long-running service. Template instances are excluded, because an
@@ -181,6 +206,29 @@ mod tests {
                 ..ObservedWorkloads::default()
             };
             assert_eq!(now.failure_messages(&record).len(), usize::from(counts), "{unit:?}");
+        }
+    }
+
+    #[test]
+    fn a_service_that_did_not_run_cannot_fail_the_update() {
+        let installed = ["idle.service", "db@.service", "web.service"].map(str::to_owned).into();
+        let running = [running_service("web.service"), running_service("idle.socket")];
+        let record = WorkloadRecord { installed, ..record_of(&running, &[]) };
+        let idle = sample_failed_unit("idle.service");
+        for (unit, counts) in [
+            (idle.clone(), false),
+            (sample_failed_unit("db@main.service"), false),
+            (SystemdUnit { bus_name: "org.example.Idle".to_owned(), ..idle.clone() }, false),
+            (sample_failed_unit("web.service"), true),
+            (sample_failed_unit("new.service"), true),
+            (SystemdUnit { triggered_by: to_strings(&["idle.socket"]), ..idle.clone() }, true),
+            (SystemdUnit { service_type: "oneshot".to_owned(), ..idle }, true),
+        ] {
+            let mut units = units_by_name(&running);
+            units.insert(unit.name.clone(), unit.clone());
+            let now = ObservedWorkloads { units, ..ObservedWorkloads::default() };
+            assert_eq!(now.failure_messages(&record).len(), usize::from(counts), "{unit:?}");
+            assert_eq!(now.failed_idle_services(&record).is_empty(), counts, "{unit:?}");
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    failures::is_daemon,
+    failures::{is_daemon, was_idle},
     record::{SystemdUnit, Units, WorkloadRecord},
     restore_policy::RestoreMode,
     stop_reason::{WorkloadEvent, WorkloadEventKind, stop_reasons},
@@ -31,8 +31,8 @@ pub fn find_failing_services(
     (confirmed, now): (Timestamp, Timestamp),
 ) -> BTreeMap<String, String> {
     let is_watched = |unit: &&SystemdUnit| match record.unit(&unit.name) {
-        Some(own) => own.restore == RestoreMode::Required && !own.in_restart_loop,
-        None => is_daemon(unit) && !record.failing.contains(&unit.name),
+        Some(recorded) => recorded.restore == RestoreMode::Required && !recorded.in_restart_loop,
+        None => is_daemon(unit) && !record.failing.contains(&unit.name) && !was_idle(unit, record),
     };
     let describe = |unit: &SystemdUnit| {
         Some((unit.name.clone(), describe_failure(unit, events, (confirmed, now))?))

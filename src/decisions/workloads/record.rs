@@ -41,6 +41,9 @@ pub struct WorkloadRecord {
     pub units: Vec<RecordedUnit>,
     /// Units that were already failing, and therefore do not count against the update.
     pub failing: Vec<String>,
+    /// The services and templates that were installed. One that is not in `units` did not run.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub installed: BTreeSet<String>,
     /// The `oneshot` services that were still running, and the timers' jobs that had outlasted the wait for them.
     #[serde(default)]
     pub jobs: Vec<String>,
@@ -222,6 +225,7 @@ impl WorkloadRecord {
                 .map(|u| RecordedUnit::from_unit(u, by_unit.get(&u.name), taken))
                 .collect(),
             failing,
+            installed: BTreeSet::new(),
             jobs: units
                 .values()
                 .filter(|u| u.is_running_oneshot() || is_endless(u))

@@ -57,8 +57,8 @@ use super::{
     reboot::{heartbeat, kernel_trial, request, soft, stale},
     review, update_check,
     workloads::{
-        checks, config_test, late_failures, losses, outlook, record, record_file, restore,
-        retry_facts, verify,
+        checks, config_test, failed_units, late_failures, losses, outlook, record, record_file,
+        restore, retry_facts, verify,
     },
 };
 use crate::{
@@ -474,6 +474,7 @@ impl ExecutorMethods for AuthorizedCall {
     async fn confirm_update(&self, plan: &str) -> Result<(), Error> {
         let plan = changes::load_plan(&self.context, parse_optional_plan_id(plan)?.as_ref())?;
         losses::edit(&self.context, |losses| losses.end_job(clock::wall_clock_now()))?;
+        let _ = or_dbus_failed_error(failed_units::reset_idle_services(&self.context).await);
         in_service::note_verified(&self.context).await;
         let _guard = self.packages_lock.preempt().await;
         changes::confirm_begun(self, None).await?;

@@ -110,7 +110,7 @@ impl Systemd {
     }
 
     /// Returns whether the stop of unit `name` at time `at` was probably caused by a dependency: a
-    /// unit it is bound to has failed, or has been started again since.
+    /// unit it is bound to has failed, or has been started again since, or one that conflicts with it has been started.
     pub async fn was_stopped_by_dependency(
         &self,
         name: &str,
@@ -123,6 +123,14 @@ impl Systemd {
                 let restarted =
                     other.active == "active" && other.since.is_some_and(|since| since > at);
                 if restarted || other.is_failing() {
+                    return Ok(true);
+                }
+            }
+        }
+        let started = self.read_unit(name).await?.last_start;
+        for property in ["Conflicts", "ConflictedBy"] {
+            for other in properties.get_or_default::<Vec<String>>(property) {
+                if self.read_unit(&other).await?.last_start > started {
                     return Ok(true);
                 }
             }

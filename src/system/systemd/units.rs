@@ -74,6 +74,14 @@ impl Systemd {
             .collect())
     }
 
+    /// Returns the names of the services' unit files, including templates and generated ones.
+    pub async fn list_service_files(&self) -> Result<Vec<String>, SystemdError> {
+        let rows =
+            self.manager_proxy().await?.list_unit_files_by_patterns(&[], &["*.service"]).await;
+        let rows = rows.map_err(wrap_dbus_call_error("ListUnitFilesByPatterns"))?;
+        Ok(rows.iter().filter_map(|(path, _)| Some(path.rsplit_once('/')?.1.to_owned())).collect())
+    }
+
     /// Checks whether any unit that matches `patterns` is running, starting, reloading or stopping.
     /// Needs no privileges.
     pub async fn check_busy_units(&self, patterns: &[String]) -> Evidence {

@@ -15,7 +15,7 @@ pub(crate) fn keep_record_of_services(
     plan: &PlanId,
 ) -> Result<(), WorkloadError> {
     let record = record_file::load_workload_record(context)?;
-    let Some(WorkloadRecord { boot_id, taken, units, failing, .. }) =
+    let Some(WorkloadRecord { boot_id, taken, units, failing, installed, .. }) =
         record.filter(|_| context.layout.plan_dir(plan).exists())
     else {
         return Ok(());
@@ -23,6 +23,7 @@ pub(crate) fn keep_record_of_services(
     let kept = WorkloadRecord {
         units,
         failing,
+        installed,
         ..WorkloadRecord::new(boot_id, taken, &Units::new(), &[])
     };
     let path = plans::plan_file_path(&context.layout, plan, RECORD_FILE);

@@ -89,9 +89,9 @@ async fn handle_user_helper_request(
     });
     let context = ExecutorContext { managers: Some(managers), ..context };
     Ok(match task {
-        UserHelperTask::Record => UserHelperResponse::Recorded(Box::new(
-            record::build_current_workload_record(&context).await?,
-        )),
+        UserHelperTask::Record => {
+            UserHelperResponse::Recorded(Box::new(record::build_record_for_cycle(&context).await?))
+        }
         UserHelperTask::Renew { record, leaving } => {
             let before = if leaving {
                 record::StepAfterRecordRefresh::Reboot

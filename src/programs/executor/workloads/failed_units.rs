@@ -46,6 +46,20 @@ pub(crate) async fn reset_failed_units_after_rollback(
     Ok(())
 }
 
+/// Resets the services that a package's script has tried to start, although they did not run before. One that has
+/// failed at a boot is meant to run, so it stays failed.
+pub(crate) async fn reset_idle_services(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let Some((record, observed)) = load_workload_record_and_states(context).await? else {
+        return Ok(());
+    };
+    let failed = observed.failed_idle_services(&record);
+    if !failed.is_empty() && record.boot_id == context.systemd.current_boot_id().await?.0 {
+        info!("resetting services that did not run before the update: {}", failed.join(", "));
+        context.systemd.reset_failed_units(&failed).await?;
+    }
+    Ok(())
+}
+
 /// Returns the workload record and the current workload states. Returns `None` without a record,
 /// because new failures then cannot be told from old ones.
 async fn load_workload_record_and_states(

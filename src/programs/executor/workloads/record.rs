@@ -37,8 +37,7 @@ const RECORD_REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 /// workloads cannot all be inspected.
 pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadError> {
     let record =
-        users::record_all_users_workloads(context, build_current_workload_record(context).await?)
-            .await?;
+        users::record_all_users_workloads(context, build_record_for_cycle(context).await?).await?;
     for machine in context.systemd.manually_started_guests().await? {
         warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }
@@ -154,6 +153,15 @@ pub(crate) async fn build_current_workload_record(
     context: &ExecutorContext,
 ) -> Result<WorkloadRecord, WorkloadError> {
     Ok(scan_running_workloads(context).await?.0)
+}
+
+/// Like [`build_current_workload_record`], with the services that are only installed.
+pub(super) async fn build_record_for_cycle(
+    context: &ExecutorContext,
+) -> Result<WorkloadRecord, WorkloadError> {
+    let record = build_current_workload_record(context).await?;
+    let installed = context.systemd.list_service_files().await?.into_iter().collect();
+    Ok(WorkloadRecord { installed, ..record })
 }
 
 async fn scan_running_workloads(
