@@ -136,6 +136,20 @@ impl Container {
         self.running || self.restarting || self.status == "paused"
     }
 
+    /// Returns whether it has exited with a failed health check, as after `--health-on-failure`. Docker calls every
+    /// stopped container unhealthy.
+    #[must_use]
+    pub fn has_ended_unhealthy(&self) -> bool {
+        self.engine == ContainerEngine::Podman
+            && self.health == ContainerHealth::Unhealthy
+            && !self.is_started()
+    }
+
+    /// Returns whether the engine or the kernel has ended it, with an exit status that looks like a person's stop.
+    pub(crate) fn was_ended_by_force(&self) -> bool {
+        self.has_ended_unhealthy() || (self.was_out_of_memory && self.exit_code == 137)
+    }
+
     /// Returns whether the engine is still waiting for the container to become healthy after
     /// `uptime`. A container that was restarted automatically only recently does not count, because
     /// it may be in a restart loop.

@@ -161,7 +161,8 @@ impl PostInstallSnapshot {
         };
         let ended = now.finished.is_some_and(|at| at > begun);
         // The exit status cannot tell a requested stop from a kill by a script or for lack of memory.
-        ended && (is_requested || now.exit_code == 0) && !now.restarting && now.status != "paused"
+        let is_complete = now.exit_code == 0 && !now.was_ended_by_force();
+        ended && (is_requested || is_complete) && !now.restarting && now.status != "paused"
     }
 }
 

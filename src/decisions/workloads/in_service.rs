@@ -199,7 +199,8 @@ pub fn status_of_container(
         return Some(WorkloadStatus::Failed(format!("{name} is not running: {error}")));
     }
     let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
-    (last_event != Some(WorkloadEventKind::Stopped) && *exit_code != 0 && !container.is_kept_up())
+    let has_failed = *exit_code != 0 || container.was_ended_by_force();
+    (last_event != Some(WorkloadEventKind::Stopped) && has_failed && !container.is_kept_up())
         .then(|| WorkloadStatus::Failed(format!("{name} has exited with status {exit_code}")))
 }
 

@@ -80,7 +80,7 @@ pub fn describe_crash(
     let uptime = started.map(|at| now.duration_since(at).unsigned_abs()).unwrap_or_default();
     if !container.is_started() {
         let has_crashed = !container.is_kept_up()
-            && ![0, 137, 143, 255].contains(&exit_code)
+            && (![0, 137, 143, 255].contains(&exit_code) || container.was_ended_by_force())
             && finished.is_some_and(|at| at > confirmed && (was_failing || at > booted));
         return has_crashed.then(|| format!("has exited with status {exit_code}"));
     }
@@ -223,6 +223,23 @@ mod tests {
             (exited(0, 30), false, 40, None),
             (exited(143, 30), false, 40, None),
             (exited(255, 30), false, 40, None),
+            (
+                Container { was_out_of_memory: true, ..exited(137, 30) },
+                false,
+                40,
+                Some("has exited with status 137"),
+            ),
+            (Container { health: ContainerHealth::Unhealthy, ..exited(0, 30) }, false, 40, None),
+            (
+                Container {
+                    engine: crate::container::ContainerEngine::Podman,
+                    health: ContainerHealth::Unhealthy,
+                    ..exited(0, 30)
+                },
+                false,
+                40,
+                Some("has exited with status 0"),
+            ),
             (Container { policy: RestartPolicy::Always, ..exited(1, 30) }, false, 40, None),
             (restarted(3, 40), false, 40, Some("keeps restarting")),
             (restarted(2, 40), false, 40, None),

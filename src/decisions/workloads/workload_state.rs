@@ -265,7 +265,11 @@ impl ObservedWorkloads {
     fn infer_stop_reason(&self, now: &Container) -> Option<StopReason> {
         let since = self.engine_history_start.get(&now.engine)?;
         let ran = now.started.is_some_and(|started| started > *since);
-        if !ran || now.status != "exited" || !now.error.is_empty() {
+        if !ran
+            || now.status != "exited"
+            || !now.error.is_empty()
+            || (now.was_ended_by_force() && !now.is_kept_up())
+        {
             return None;
         }
         match (now.policy, now.exit_code) {

@@ -93,7 +93,9 @@ async fn find_kill_of_container(context: &ExecutorContext, workload: &str) -> Op
     let (engine, name) = ContainerEngine::parse_workload_name(workload)?;
     let client = containers::connect_engine(engine, &context.systemd).await.ok()??;
     let container = client.inspect_container(name).await.ok()??;
-    let is_killed = container.exit_code == EXIT_BY_SIGKILL && !container.running;
+    let is_killed = container.exit_code == EXIT_BY_SIGKILL
+        && !container.running
+        && !container.has_ended_unhealthy();
     if container.was_out_of_memory {
         Some(Kind::OutOfMemory)
     } else {

@@ -23,7 +23,8 @@ impl EngineClient {
     /// the last 256 events since its own start. After an error or a timeout, the events read so far
     /// are returned.
     pub async fn container_events(&self, since: Timestamp, until: Timestamp) -> Vec<WorkloadEvent> {
-        let mut events = self.logged_events(since, until).await;
+        let mut events =
+            self.logged_events(&["start", "stop", "destroy", "remove"], since, until).await;
         if self.engine() == ContainerEngine::Podman {
             let stops = self.podman_stops().await.into_iter();
             events.extend(stops.filter(|stop| (since..=until).contains(&stop.at)));
@@ -32,29 +33,47 @@ impl EngineClient {
         events
     }
 
-    /// Podman logs no stop if it notices the container's exit first, but it marks the container.
+    /// Podman logs no stop if it notices the container's exit first, but it marks the container. It sets the same mark
+    /// for its own `--health-on-failure`, and for any signal that `podman kill` has sent.
     async fn podman_stops(&self) -> Vec<WorkloadEvent> {
         let exited = self.list_containers_by_status(&["exited"]).await.unwrap_or_default();
         let mut stops = Vec::new();
         for id in exited.into_iter().filter_map(|row| row.id) {
             let path = format!("/v3.0.0/libpod/containers/{id}/json");
             if let Ok(found) = request_json(self.socket_path(), &path, None).await
-                && found["State"]["StoppedByUser"] == true
+                && let state = &found["State"]
+                && state["StoppedByUser"] == true
                 && let Some(name) = found["Name"].as_str()
-                && let Some(Ok(at)) = found["State"]["FinishedAt"].as_str().map(str::parse)
+                && let [Some(started), Some(at)] =
+                    ["StartedAt", "FinishedAt"].map(|key| state[key].as_str()?.parse().ok())
             {
                 let name = self.engine().workload_name(name);
-                stops.push(WorkloadEvent { name, at, kind: WorkloadEventKind::Stopped });
+                let is_by_engine = state["Health"]["Status"] == "unhealthy"
+                    && matches!(
+                        found["Config"]["HealthcheckOnFailureAction"].as_str(),
+                        Some("kill" | "stop")
+                    );
+                let is_crash = !matches!(state["ExitCode"].as_i64(), Some(0 | 137 | 143))
+                    && self
+                        .logged_events(&["kill"], started, at)
+                        .await
+                        .iter()
+                        .any(|signal| signal.name == name);
+                if !is_by_engine && !is_crash {
+                    stops.push(WorkloadEvent { name, at, kind: WorkloadEventKind::Stopped });
+                }
             }
         }
         stops
     }
 
-    async fn logged_events(&self, since: Timestamp, until: Timestamp) -> Vec<WorkloadEvent> {
-        let filters = HashMap::from([
-            ("type", vec!["container"]),
-            ("event", vec!["start", "stop", "destroy", "remove"]),
-        ]);
+    async fn logged_events(
+        &self,
+        actions: &[&str],
+        since: Timestamp,
+        until: Timestamp,
+    ) -> Vec<WorkloadEvent> {
+        let filters = HashMap::from([("type", vec!["container"]), ("event", actions.to_vec())]);
         let seconds = |at: Timestamp| format!("{}.{:09}", at.as_second(), at.subsec_nanosecond());
         let options = EventsOptionsBuilder::new()
             .since(&seconds(since))
@@ -85,6 +104,7 @@ fn convert_engine_event(engine: ContainerEngine, event: EventMessage) -> Option<
         "start" => WorkloadEventKind::Started,
         "stop" => WorkloadEventKind::Stopped,
         "destroy" | "remove" => WorkloadEventKind::Removed,
+        "kill" => WorkloadEventKind::Reloaded,
         _ => return None,
     };
     let name = event.actor?.attributes?.remove("name")?;
