@@ -140,6 +140,7 @@ pub fn normalize_state(
     state.next_attempt =
         NextAttempt { cleared: state.next_attempt.cleared.take(), ..NextAttempt::default() };
     state.aborted_cycles = 0;
+    state.obstacle = None;
     state.hold_off = state.hold_off.take().filter(|hold_off| hold_off.until > now);
     if let Some(hold_off) = &mut state.hold_off {
         hold_off.until = MonotonicTime(DEADLINE);

@@ -6,5 +6,6 @@ mod config;
 mod core_cases;
 mod core_table;
 mod fuzzing;
+mod obstacles;
 mod released;
 mod stored_jobs;

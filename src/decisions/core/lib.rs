@@ -16,6 +16,7 @@ pub mod glob;
 pub mod health;
 pub mod image_name;
 pub mod lock;
+pub mod obstacle;
 pub mod packages;
 pub mod quarantine;
 pub mod reason;

@@ -242,7 +242,17 @@ pub fn find_plan_package_problems(
     if expected == ExpectedPlanState::InstalledOrRolledBack && is_rolled_back {
         return Vec::new();
     }
-    let rest = plan.packages.iter().filter(|wanted| !newer(wanted)).cloned().collect();
+    let is_repaired = |wanted: &PackageChange| {
+        expected == ExpectedPlanState::Repaired
+            && find_dpkg_entry_for_change(installed, wanted)
+                .is_none_or(|current| !current.is_broken())
+    };
+    let rest = plan
+        .packages
+        .iter()
+        .filter(|wanted| !newer(wanted) && !is_repaired(wanted))
+        .cloned()
+        .collect();
     let mut problems =
         Plan::new(rest).map_or_else(Vec::new, |rest| unapplied_changes(&rest, installed));
     // A removed package may have been reinstalled since, so it only counts as a problem if it is

@@ -128,8 +128,9 @@ pub fn find_plan_rpm_problems(
     installed: &[InstalledRpm],
     expected: ExpectedPlanState,
 ) -> Vec<String> {
-    if expected == ExpectedPlanState::InstalledOrRolledBack
-        && plan.packages.iter().all(|package| is_rolled_back(installed, package))
+    if expected == ExpectedPlanState::Repaired
+        || (expected == ExpectedPlanState::InstalledOrRolledBack
+            && plan.packages.iter().all(|package| is_rolled_back(installed, package)))
     {
         return Vec::new();
     }

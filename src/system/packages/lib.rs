@@ -152,6 +152,8 @@ pub enum ExpectedPlanState {
     Installed,
     /// The plan is either completely installed or completely rolled back.
     InstalledOrRolledBack,
+    /// A person has changed packages since the plan has failed. Any versions will do, if none is broken.
+    Repaired,
 }
 
 /// The part of a package's changelog that an update adds.

@@ -183,7 +183,9 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
         },
         Phase::Failed { job, cause, reason, halted, .. } => {
             let next = describe_way_out_of_failure(state, policy, job, *cause, *halted);
-            let failure = reason.after(format!("{}: ", name_cycle_failure(job)));
+            let now = state.obstacle.as_ref().and_then(|obstacle| obstacle.now.clone());
+            let now = now.map(|now| now.and("; at first: ")).unwrap_or_default();
+            let failure = reason.after(now).after(format!("{}: ", name_cycle_failure(job)));
             Verdict::new(Code::Failed, failure.and(format!("; {next}")))
         }
     };

@@ -29,6 +29,7 @@ use crate::{
     cycle::outage::UnplannedOutage,
     health::Evidence,
     lock::{order::FleetOrder, semaphore::GroupViews},
+    obstacle::Obstacle,
     packages::{
         kept_back::KeptBackPackage,
         old_code::OldCode,
@@ -146,6 +147,9 @@ pub struct State {
     #[serde(default)]
     #[serde(rename = "patience")]
     pub startup_wait: WorkloadStartupWait,
+    /// What keeps a failed machine out of service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<Box<Obstacle>>,
     /// An update that is still pending because its installation was refused.
     #[serde(default)]
     pub refused: Option<RefusedUpdate>,
@@ -405,6 +409,7 @@ impl State {
             hold_off: None,
             aborted_cycles: 0,
             startup_wait: WorkloadStartupWait::default(),
+            obstacle: None,
             refused: None,
             last: None,
             rollback_notes: None,

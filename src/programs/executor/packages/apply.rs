@@ -206,6 +206,9 @@ pub async fn verify_plan_packages(
         let installed = manager.installed_sources().await?;
         plan.packages.retain(|package| installed.iter().any(|now| now.binary.name == package.name));
     }
+    let is_repaired = expected == ExpectedPlanState::InstalledOrRolledBack
+        && super::unfinished::has_another_program_changed_packages(layout).await;
+    let expected = if is_repaired { ExpectedPlanState::Repaired } else { expected };
     let problems = manager.plan_package_problems(&plan, expected).await?;
     Ok([service_data::find_displaced_data(layout, id), problems].concat())
 }

@@ -222,6 +222,7 @@ pub async fn run_and_record_package_transaction(
         fail_interrupted_install(layout, id)?;
     }
     let first = plans::load_transaction_attempts(layout, id, direction)? <= 1;
+    unfinished::forget_own_package_change(layout);
     let outcome = match attempt_transaction(layout, id, direction, lock_timeout).await {
         // An earlier attempt may have changed the system, so a refusal now counts as a failure.
         TransactionOutcome::Refused { reason } if !first => TransactionOutcome::Failed { reason },

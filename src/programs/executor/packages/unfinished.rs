@@ -146,15 +146,31 @@ fn secs_since_external_change(
     layout: &SystemPathLayout,
     changed: &PackageDbLastWrite,
 ) -> Option<u64> {
-    let ours: Option<OwnPackageChange> = state_file::read_state_file(
-        &own_package_change_path(layout),
-        PACKAGE_HISTORY_SCHEMA_VERSION,
-    )
-    .unwrap_or_default();
+    let ours = load_own_package_change(layout);
     let since = clock::wall_clock_now().as_second().abs_diff(changed.at);
     (since < PACKAGE_CHANGE_QUIET_PERIOD_SECS
         && ours.is_none_or(|ours| ours.mark != changed.fingerprint))
     .then_some(since)
+}
+
+fn load_own_package_change(layout: &SystemPathLayout) -> Option<OwnPackageChange> {
+    state_file::read_state_file(&own_package_change_path(layout), PACKAGE_HISTORY_SCHEMA_VERSION)
+        .unwrap_or_default()
+}
+
+/// Returns whether another program has changed packages since lockkeeper's last transaction ended, and has finished.
+pub(super) async fn has_another_program_changed_packages(layout: &SystemPathLayout) -> bool {
+    let status = package_manager::package_db_status(layout).await.ok();
+    let changed =
+        status.filter(|status| status.lock_holder.is_none()).and_then(|status| status.changed);
+    changed
+        .zip(load_own_package_change(layout))
+        .is_some_and(|(now, ours)| now.fingerprint != ours.mark)
+}
+
+/// Call this before a transaction. If that is killed, its changes must not look like another program's.
+pub(super) fn forget_own_package_change(layout: &SystemPathLayout) {
+    let _ = std::fs::remove_file(own_package_change_path(layout));
 }
 
 /// Records the latest package change as lockkeeper's own, so that it does not start a quiet period.

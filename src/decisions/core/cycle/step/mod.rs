@@ -291,6 +291,7 @@ impl<'a> StateMachine<'a> {
         self.state.phase = phase;
         self.state.entered = self.now;
         self.state.startup_wait = WorkloadStartupWait::default();
+        self.state.obstacle = None;
         self.state.task = PhaseEffectStatus::Due;
     }
 

@@ -7,6 +7,7 @@ use super::{EffectOutcome, Phase, StateMachine, cycle::MAX_EFFECT_ATTEMPTS};
 use crate::{
     cycle::state::{FailureCause, Job, PhaseEffectStatus},
     health::{HealthReport, StartingWorkload},
+    obstacle::Obstacle,
     reason::Reason,
     reboot::kernel_trial::KernelTrialStatus,
     time::MonotonicTime,
@@ -138,6 +139,8 @@ impl StateMachine<'_> {
             self.judge_old_versions(&mut job, &report);
             return self.enter_phase(Phase::Confirming { job });
         }
+        let obstacle = Obstacle::after_check(self.state.obstacle.as_deref(), &report, &reason);
+        self.state.obstacle = Some(Box::new(obstacle));
         self.state.startup_wait.record_poll(report.awaited, self.now.mono);
         self.state.phase = Phase::Failed { job, cause, reason, halted, healthy_since: since };
         self.reschedule_effect(FAILED_NODE_HEALTH_POLL_INTERVAL, String::new());
