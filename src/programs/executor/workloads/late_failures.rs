@@ -94,11 +94,12 @@ pub(super) async fn report_late_failure(
             let edited = edited.map(|file| format!(", and {file} was edited after the update"));
             (name, Failure { text: text + &edited.unwrap_or_default(), cause })
         };
-        // An engine that does not answer is not the fault of an image.
-        let mut failures = or_dbus_failed_error(
-            changes::updater(change.kind).find_crashes(context, confirmed).await,
-        )
-        .unwrap_or_default();
+        // An engine that does not answer is not the fault of an image, and not the end of its failure either.
+        let crashes = changes::updater(change.kind).find_crashes(context, confirmed).await;
+        let mut failures = match or_dbus_failed_error(crashes) {
+            Err(error) if !confirmed.failing.is_empty() => return Err(error),
+            crashes => crashes.unwrap_or_default(),
+        };
         failures.extend(
             find_failing_services(&units, &events, record, (*at, now)).into_iter().map(of_service),
         );
