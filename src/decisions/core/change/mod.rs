@@ -38,6 +38,8 @@ pub struct Change {
     pub release: Option<String>,
     /// Says which data it converts, if any. It is then never rolled back automatically.
     pub converts: Option<String>,
+    /// The user whose rootless containers it changes.
+    pub owner: Option<String>,
 }
 
 /// One package, image or snap.
@@ -135,7 +137,15 @@ impl Change {
         converts: Option<String>,
     ) -> Self {
         let lines = items.iter().map(|item| format!("{name} {}={}\n", item.name, item.new));
-        Self { id: PlanId::from_lines(lines.collect()), kind, name, items, release: None, converts }
+        Self {
+            id: PlanId::from_lines(lines.collect()),
+            kind,
+            name,
+            items,
+            release: None,
+            converts,
+            owner: None,
+        }
     }
 
     /// Describes the change: `Compose project shop: web:1, redis:7`, or `snap lxd: revision 2`.
@@ -261,6 +271,7 @@ impl From<&Plan> for Change {
             items: installed.chain(removed).chain(image).collect(),
             release: plan.release.clone(),
             converts: plan.converts.first().map(ToString::to_string),
+            owner: None,
         }
     }
 }

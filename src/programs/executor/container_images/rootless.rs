@@ -145,9 +145,9 @@ pub(crate) async fn describe_upkeep(
 }
 
 impl<'a> UserImages<'a> {
-    /// Returns `None` for one of root's changes, whose names have no such prefix.
+    /// Returns `None` for one of root's changes.
     pub fn owning(context: &'a ExecutorContext, change: &'a Change) -> Option<Self> {
-        change.name.split_once(": ").map(|(user, _)| Self { context, user })
+        change.owner.as_deref().map(|user| Self { context, user })
     }
 
     async fn run_helper_task<T: DeserializeOwned>(
@@ -171,7 +171,7 @@ impl<'a> UserImages<'a> {
             allowed: allowed_container_images(context, &settings)?,
             pull: settings.containers.pull,
             update: settings.containers.update,
-            change: change.map(without_user),
+            change: change.map(|change| without_user(user, change)),
             ..UserImageRules::default()
         };
         let needs_record =
@@ -205,6 +205,9 @@ impl<'a> UserImages<'a> {
         )?;
         let admit = |(offer, refusal): (Offer, Option<String>)| {
             let mut admission = rules.admit(with_user(self.user, offer));
+            for change in admission.ready.iter_mut().chain(&mut admission.undone) {
+                change.owner = Some(self.user.to_owned());
+            }
             if let Some(why) = refusal {
                 let why = sanitize_user_text(&why);
                 admission.refuse(&KeepBackReason::new(KeepBackCode::Refused, why));
@@ -439,8 +442,9 @@ fn with_user(user: &str, offer: Offer) -> Offer {
     Offer { kind: ChangeKind::ContainerImages, name: prefix_with_user(user, &offer.name), items }
 }
 
-fn without_user(change: &Change) -> Change {
-    let strip = |name: &str| name.split_once(": ").map_or(name, |(_, rest)| rest).to_owned();
+fn without_user(user: &str, change: &Change) -> Change {
+    let prefix = prefix_with_user(user, "");
+    let strip = |name: &str| name.strip_prefix(&prefix).unwrap_or(name).to_owned();
     let mut items = change.items.clone();
     for name in items.iter_mut().flat_map(|item| &mut item.restarts) {
         *name = strip(name);
