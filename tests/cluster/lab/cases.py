@@ -25,11 +25,30 @@ packages.origins = "all"
 """
 # The names of the cases to run, separated by commas.
 ONLY = "LOCKKEEPER_LAB_CASES"
+Case = Callable[..., None]
 
 
 def quick(timeout: float = 6, settle: int = 1) -> str:
     """The keys of `[verify]` for short times."""
     return f'grace = "10s"\nsettle = "{settle}s"\ntimeout = "{timeout * PATIENCE:.0f}s"\n'
+
+
+def run_cases(lab: Lab, cases: Iterable[Case], run: Callable[[Case], None], clean_up: Callable[[], None] = lambda: None) -> None:
+    """Calls `run` with each case that `ONLY` selects, and then `clean_up`. Fails at the end if any case has failed."""
+    only = os.environ.get(ONLY)
+    failed = []
+    for case in (case for case in cases if not only or case.__name__ in only.split(",")):
+        began = time.monotonic()
+        try:
+            run(case)
+        except Exception as error:  # reported below
+            failed.append(case.__name__)
+            frames = [f"{Path(frame.filename).name}:{frame.lineno}" for frame in traceback.extract_tb(error.__traceback__)[2:]]
+            lab.say(f"{case.__name__}: FAILED at {' > '.join(frames)}: {error}")
+        else:
+            lab.say(f"{case.__name__}: passed in {time.monotonic() - began:.0f} s")
+        clean_up()
+    assert not failed, f"failed cases: {', '.join(failed)}"
 
 
 class Cases:
@@ -51,21 +70,13 @@ class Cases:
 
     def run(self, *cases: Callable[[Self], None]) -> None:
         """Runs the cases in this order, each with an empty archive. Fails at the end if any has failed."""
-        only = os.environ.get(ONLY)
-        failed = []
-        for case in (case for case in cases if not only or case.__name__ in only.split(",")):
-            began = time.monotonic()
-            try:
-                self._return_to_steady()
-                self.lab.repo.replace_all([])
-                case(self)
-            except Exception as error:  # reported below
-                failed.append(case.__name__)
-                frames = [f"{Path(frame.filename).name}:{frame.lineno}" for frame in traceback.extract_tb(error.__traceback__)[1:]]
-                self.lab.say(f"{case.__name__}: FAILED at {' > '.join(frames)}: {error}")
-            else:
-                self.lab.say(f"{case.__name__}: passed in {time.monotonic() - began:.0f} s")
-        assert not failed, f"failed cases: {', '.join(failed)}"
+
+        def run(case: Callable[[Self], None]) -> None:
+            self._return_to_steady()
+            self.lab.repo.replace_all([])
+            case(self)
+
+        run_cases(self.lab, cases, run)
 
     def update(self, expected: str, verify: str | None = None, timeout: float = 60) -> str:
         """Has the node install what the archive has. The cycle must end as `done` or `rolled-back`. Returns why it failed.
