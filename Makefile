@@ -159,7 +159,7 @@ pictures: needs-cluster $(DEB)
 
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)
 VM = btrfs
-VMS := btrfs lvm zfs kexec slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
+VMS := btrfs lvm zfs kexec memory slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
 VMS += slots-secure-boot slots-secure-lvm slots-upgraded kernels kernels-secure-boot kernels-systemd kernels-btrfs
 # A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
 BOOT_btrfs := run
@@ -167,6 +167,8 @@ BOOT_lvm := run --root lvm-thin
 BOOT_zfs := run --root zfs
 # Reboots by kexec, compared with full ones.
 BOOT_kexec := kexec
+# The kernel kills a part of an update for lack of memory.
+BOOT_memory := memory
 # Good and bad images in slots, with several systems, boot loaders and disk layouts.
 BOOT_slots := slots
 BOOT_slots-13 := slots --suite trixie --story good --story own-kernel --story panic --story spoilt

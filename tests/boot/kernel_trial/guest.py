@@ -36,11 +36,12 @@ class Boot:
         return "lockkeeper.deadline=" in self.arguments
 
 
-class Guest:
-    def __init__(self, machine: run.Machine, variant: Variant, kernels: Kernels, say: Callable[[str], None], restored: bool) -> None:
+class Shell:
+    """Runs commands in a machine that has lab-agent."""
+
+    def __init__(self, machine: run.Machine, say: Callable[[str], None], restored: bool = False) -> None:
         """`restored`: the machine was loaded from a snapshot, so lab-agent is already listening."""
-        self.machine, self.variant, self.say = machine, variant, say
-        self.old, self.new, self.fixed = kernels.old, kernels.new, kernels.fixed
+        self.machine, self.say = machine, say
         self._request_ids = itertools.count()
         self._starts, self._previous_boot_id, self._listening = machine.starts, None, restored
 
@@ -115,6 +116,15 @@ class Guest:
         output = self.attempt(f"rebootctl {verb} --json")[1]
         assert output.startswith("{"), f"rebootctl {verb}: {output}"
         return json.loads(output)
+
+
+class Guest(Shell):
+    """A machine that is updated from one kernel to the next."""
+
+    def __init__(self, machine: run.Machine, variant: Variant, kernels: Kernels, say: Callable[[str], None], restored: bool) -> None:
+        super().__init__(machine, say, restored)
+        self.variant = variant
+        self.old, self.new, self.fixed = kernels.old, kernels.new, kernels.fixed
 
     def console(self) -> str:
         return self.machine.console.read_text(encoding="utf-8", errors="replace") if self.machine.console.exists() else ""
