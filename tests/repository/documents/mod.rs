@@ -2,6 +2,7 @@
 //! their options, configuration keys, links, make targets and shipped files.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
+mod judgement;
 mod markdown;
 mod promises;
 mod shell;
