@@ -113,11 +113,12 @@ class WebServers:
         node.rebootctl("check")
         assert any("/etc/redis/redis.conf is newer" in verdict["text"] for verdict in node.verdicts()), node.verdicts()
         node.rebootctl("resume")
-        until("it is cleared", lambda: "is not the cause" in str(node.verdicts()), TIMEOUT, 1, self._verdicts)
+        until("it is cleared", lambda: "is no evidence" in str(node.verdicts()), TIMEOUT, 1, self._verdicts)
         assert "maxmemroy" in str(node.verdicts()), node.verdicts()
-        until("nothing is quarantined", lambda: not self._entries(), 60, 1, self._verdicts)
         until("it is installed again", lambda: node.read("/var/log/dpkg.log").count(upgrade) == 2 * len(redis), TIMEOUT, 1, self._verdicts)
+        assert self._entries(), "Redis has not run with the new version"
         node.script("sed -i /maxmemroy/d /etc/redis/redis.conf; systemctl reset-failed; systemctl restart redis-server")
+        until("nothing is quarantined", lambda: node.look() is None and not self._entries(), 120, 2, self._verdicts)
         self._await_installed(redis, {"up-to-date"})
         assert not self._entries() and not self._halt_reason()
 

@@ -1,5 +1,6 @@
 """On one of three machines with the hub, a service fails with its new and with its old version. A typo in redis.conf then
-quarantines nothing. A package that damages its data still reaches only that machine. Nobody tells lockkeeper of a repair.
+holds the version back only until it is mended. A package that damages its data still reaches only that machine. Nobody
+tells lockkeeper of a repair.
 """
 
 from lab.bad_versions import WebServers

@@ -69,17 +69,19 @@ def not_the_update(lab: Lab, node: Node) -> None:
     before = machine_state.capture(node)
     lab.offer("2.0", PACKAGES)
     node.look()
-    said = "the update is not the cause"
-    until("the update is found innocent", lambda: said in (lab.etcd.slots().get("halt") or {}).get("reason", ""), 150)
+    said = "this is no evidence against the update"
+    until("the update is cleared", lambda: said in (lab.etcd.slots().get("halt") or {}).get("reason", ""), 150)
     assert on(node, "1.0", PACKAGES)
     before.assert_restored()
     until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 60)
-    assert "nothing is quarantined" in node.rebootctl("quarantine").stdout
+    assert "nothing is quarantined" not in node.rebootctl("quarantine").stdout
     node.rebootctl("resume")
-    # The shop did not run this time, so nobody misses it.
+    # The shop did not run this time, so it does not fail the cycle.
     until("the update is installed after all", lambda: on(node, "2.0", PACKAGES), 120)
     until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 60)
     assert not lab.etcd.slots().get("halt")
+    node.rebootctl("accept", "--reason", "the shop moves")
+    until("the loss is accepted", lambda: "nothing is quarantined" in node.rebootctl("quarantine").stdout, 30)
 
 
 def cured(lab: Lab, node: Node) -> None:

@@ -232,7 +232,7 @@ def disk_is_full(admin: Administrator, node: Node) -> None:
     admin.lab.repo.files("lab-tool", "2.0", {"/opt/tool": bytes(1 << 20)})
     admin.lab.publish()
     node.look()
-    admin.follows("full disk", "rebootctl check", repair="rm /opt/ballast")
+    admin.follows("No space left on device", "rebootctl check", repair="rm /opt/ballast")
     until("it is updated", lambda: on(node, "2.0", ["lab-tool"]), 90, 0.5, node.explain)
 
 

@@ -128,11 +128,13 @@ def service_fails_with_both_versions(server: Server, node: Node) -> None:
     """It is restarted for the library, while something that it needs is down."""
     node.script("systemctl start shop; touch /var/outage")
     server.offer()
-    server.has_said("The old version fails too, so the update is not the cause")
+    server.has_said("the old version fails too, so this is no evidence against the update")
     server.is_updated()
-    server.is_unhindered()
     server.has_said("out-of-service")
+    assert "lab-lib" in node.rebootctl("quarantine").stdout
     node.script("rm /var/outage; systemctl restart shop")
+    node.look()
+    server.is_unhindered()
 
 
 def backup_delays_the_reboot(server: Server, node: Node) -> None:
