@@ -174,7 +174,7 @@ fn quote_script_output(lines: &[&str]) -> String {
     let start = lines
         .iter()
         .rposition(|line| starts_with(line, &APT_AND_DPKG_PREFIXES))
-        .map_or(0, |own| own + 1);
+        .map_or(0, |index| index + 1);
     let output =
         lines[start..].iter().copied().filter(|line| !starts_with(line, &PROGRESS_PREFIXES));
     failure_reason::extract_error_from_output(&output.collect::<Vec<_>>())

@@ -134,7 +134,9 @@ async fn observe_containers(
             let mut found = client.list_containers().await?;
             if client.engine() == ContainerEngine::Podman {
                 // A removed container is no reason to wake it again.
-                let exists = |name: &String| found.iter().any(|own| own.workload_name() == *name);
+                let exists = |name: &String| {
+                    found.iter().any(|container| container.workload_name() == *name)
+                };
                 memory.stopped.retain(|name| !is_of_podman(name) || exists(name));
             }
             found.retain(|container| {
@@ -146,7 +148,9 @@ async fn observe_containers(
                     && !matches_any_glob(&context.ignore, &container.name)
             });
             let now = clock::wall_clock_now();
-            let exited = found.iter().filter(|own| !own.is_started() && own.error.is_empty());
+            let exited = found
+                .iter()
+                .filter(|container| !container.is_started() && container.error.is_empty());
             let first_exit = exited.filter_map(|container| container.finished).min();
             let events = match first_exit.and_then(|at| at.checked_sub(LONGEST_STOP).ok()) {
                 Some(since) => client.container_events(since, now).await,

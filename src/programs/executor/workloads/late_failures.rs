@@ -41,7 +41,7 @@ use crate::{
 /// and have to work, after its rollback or its successor.
 pub(crate) fn expect_failed_services(context: &ExecutorContext) -> Result<(), WorkloadError> {
     let failed = load_memory(context).late_failures;
-    let before = watched::load(context)?.into_iter().flat_map(|own| own.record.units);
+    let before = watched::load(context)?.into_iter().flat_map(|confirmed| confirmed.record.units);
     let expected: BTreeMap<_, _> = before
         .filter(|unit| failed.contains(&unit.name))
         .map(|unit| (unit.name.clone(), unit))
@@ -74,7 +74,7 @@ pub(super) async fn report_late_failure(
         if names.is_empty() { Vec::new() } else { systemd.unit_journal_events(None, &names).await };
 
     let mut found = Vec::new();
-    for (newer, confirmed) in all.iter().enumerate().map(|(index, own)| (&all[..index], own)) {
+    for (newer, confirmed) in all.iter().enumerate().map(|(index, one)| (&all[..index], one)) {
         let ConfirmedChange { change, at, record, .. } = confirmed;
         let latest = newer.first().unwrap_or(confirmed).at;
         let of_service = |(name, text): (String, String)| {
@@ -135,8 +135,9 @@ pub(crate) async fn find_owner(
         return Ok(());
     }
     let now = clock::wall_clock_now();
-    let is_recent = |own: &&ConfirmedChange| {
-        own.change.name != job.name && now.duration_since(own.at) <= AUTOMATIC_ROLLBACK_PERIOD
+    let is_recent = |confirmed: &&ConfirmedChange| {
+        confirmed.change.name != job.name
+            && now.duration_since(confirmed.at) <= AUTOMATIC_ROLLBACK_PERIOD
     };
     for confirmed in watched::load(context)?.iter().filter(is_recent) {
         let describe = |name: &String| {
@@ -198,10 +199,11 @@ async fn charge(
     if failures.is_empty() {
         return Ok(None);
     }
-    let may_roll_back =
-        change.converts.is_none() && failures.values().all(|own| own.cause == LikelyCause::Update);
-    let is_edited = failures.values().all(|own| own.cause == LikelyCause::Configuration);
-    let texts: Vec<String> = failures.into_values().map(|own| own.text).chain(tie).collect();
+    let may_roll_back = change.converts.is_none()
+        && failures.values().all(|failure| failure.cause == LikelyCause::Update);
+    let is_edited = failures.values().all(|failure| failure.cause == LikelyCause::Configuration);
+    let texts: Vec<String> =
+        failures.into_values().map(|failure| failure.text).chain(tie).collect();
     let disturbances = disturbances::find(context, *at, &Vec::from_iter(&names)).await;
     let reason =
         shorten_failure_reason(&with_disturbances(&texts.join("; ").into(), &disturbances));

@@ -352,7 +352,7 @@ pub(crate) async fn verify_recorded_workloads(
     // Workloads that were already in a restart loop before the update are exempt too.
     let restless = record.units.iter().filter(|unit| unit.in_restart_loop);
     known.extend(restless.map(|unit| unit.name.clone()));
-    let restless = record.containers.iter().filter(|own| own.in_restart_loop);
+    let restless = record.containers.iter().filter(|container| container.in_restart_loop);
     known.extend(restless.map(ToString::to_string));
     let workers = record.units.iter().filter(|unit| snapshot.observed.may_exit_by_design(unit));
     let mut workers: Vec<String> = workers.map(|unit| unit.name.clone()).collect();
