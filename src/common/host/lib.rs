@@ -10,6 +10,7 @@ pub mod command;
 mod command_line;
 pub mod digest;
 pub mod disks;
+pub mod error_quote;
 pub mod foreground;
 pub mod hardware;
 pub mod layout;

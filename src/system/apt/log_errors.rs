@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_core::{cycle::failure_reason, disturbance::DisturbanceKind, reason::Reason};
+use lockkeeper_host::error_quote;
 use lockkeeper_packages::quarantine::BlamedPackages;
 
 /// How many bytes of a failure reason may be used for errors quoted from the log.
@@ -177,7 +178,7 @@ fn quote_script_output(lines: &[&str]) -> String {
         .map_or(0, |index| index + 1);
     let output =
         lines[start..].iter().copied().filter(|line| !starts_with(line, &PROGRESS_PREFIXES));
-    failure_reason::extract_error_from_output(&output.collect::<Vec<_>>())
+    error_quote::extract_error_from_output(&output.collect::<Vec<_>>())
 }
 
 #[cfg(test)]

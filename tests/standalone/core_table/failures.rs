@@ -22,6 +22,7 @@ use lockkeeper_core::{
     reason::Reason,
     time::Now,
 };
+use lockkeeper_host::error_quote;
 use support::{
     builders::{NIGHT, boot, done, job, now, plan, policy, staged_state, with_running_effect},
     rng::SeededRng,
@@ -248,9 +249,8 @@ fn installation_errors_are_shortened() {
 
 #[test]
 fn quoted_output_is_the_error_of_the_failed_program() {
-    let quote = |output: &str| {
-        failure_reason::extract_error_from_output(&output.lines().collect::<Vec<_>>())
-    };
+    let quote =
+        |output: &str| error_quote::extract_error_from_output(&output.lines().collect::<Vec<_>>());
     assert_eq!(quote(include_str!("../../fixtures/apt/debian-12/nginx-journal.txt")), NGINX_ERROR);
     assert_eq!(
         quote("start\nSyntax error in line 3\na\nb\nc\nd\nd"),
@@ -279,7 +279,7 @@ fn random_text_never_exceeds_the_length_limits() {
         let mut dice = SeededRng::new(seed);
         let mut text = || (0..dice.below(600)).map(|_| *dice.pick(&words)).collect::<String>();
         let (first, second) = (text(), text());
-        let quote = failure_reason::extract_error_from_output(&first.lines().collect::<Vec<_>>());
+        let quote = error_quote::extract_error_from_output(&first.lines().collect::<Vec<_>>());
         assert!(quote.len() <= 240 && !quote.contains(char::is_control), "seed {seed}: {quote:?}");
         let sentences: Vec<String> = first.lines().map(str::to_owned).collect();
         assert!(

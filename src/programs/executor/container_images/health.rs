@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use lockkeeper_containers::{self as containers, EngineClient};
-use lockkeeper_core::{
-    cycle::failure_reason, health::HealthReport, packages::version::NamedVersion, reason::Reason,
-};
-use lockkeeper_host::clock;
+use lockkeeper_core::{health::HealthReport, packages::version::NamedVersion, reason::Reason};
+use lockkeeper_host::{clock, error_quote};
 use lockkeeper_workloads::{
     container::Container,
     container_images::{
@@ -132,8 +130,8 @@ async fn inspect(
 /// Describes a failure, with the error that the container has printed.
 pub(super) async fn describe_failure(client: &EngineClient, failure: &ContainerFailure) -> String {
     let ContainerFailure { name, text, .. } = failure;
-    let output = client.last_output(name, failure_reason::ERROR_SEARCH_TAIL_LINES).await;
-    let error = failure_reason::extract_error_from_output(&output.lines().collect::<Vec<_>>());
+    let output = client.last_output(name, error_quote::ERROR_SEARCH_TAIL_LINES).await;
+    let error = error_quote::extract_error_from_output(&output.lines().collect::<Vec<_>>());
     Reason::from(format!("{} {text}", client.engine().workload_name(name))).quoting(&error).into()
 }
 

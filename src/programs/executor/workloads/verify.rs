@@ -7,13 +7,12 @@ use std::{
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    cycle::failure_reason,
     glob::matches_any_glob,
     health::{HealthReport, StartingWorkload, is_system_unit},
     packages::plan::PlanId,
     reason::Reason,
 };
-use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
+use lockkeeper_host::{accounts::UnixCredentials, clock, error_quote, node, processes};
 use lockkeeper_systemd::unit_failures::UnitFailure;
 use lockkeeper_workloads::{
     baseline::BaselineFact,
@@ -271,11 +270,9 @@ pub(crate) async fn attribute_failures_to_packages(
 
 /// Returns the error that a unit has printed since its last start, or an empty string.
 async fn last_journal_error_of_unit(context: &ExecutorContext, unit: &str) -> String {
-    let lines = failure_reason::ERROR_SEARCH_TAIL_LINES;
+    let lines = error_quote::ERROR_SEARCH_TAIL_LINES;
     let output = context.systemd.unit_log_tail_since_start(unit, Duration::ZERO, lines).await;
-    failure_reason::extract_error_from_output(
-        &output.unwrap_or_default().lines().collect::<Vec<_>>(),
-    )
+    error_quote::extract_error_from_output(&output.unwrap_or_default().lines().collect::<Vec<_>>())
 }
 
 /// In a restart loop, the latest attempt may have printed nothing yet, or may have been refused. The lines
@@ -286,8 +283,8 @@ async fn error_of_previous_attempt(context: &ExecutorContext, unit: &str) -> Str
         .unit_log_tail_since_start(unit, PREVIOUS_ATTEMPT_AGE, PREVIOUS_ATTEMPT_LINES)
         .await;
     let lines = tail.iter().flat_map(|tail| tail.lines());
-    let error: Vec<&str> = lines.skip_while(|line| !failure_reason::is_error_line(line)).collect();
-    failure_reason::extract_error_from_output(&error)
+    let error: Vec<&str> = lines.skip_while(|line| !error_quote::is_error_line(line)).collect();
+    error_quote::extract_error_from_output(&error)
 }
 
 /// Appends an error from the journal to the messages of the first failed units. Those messages move
