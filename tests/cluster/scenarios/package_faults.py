@@ -3,7 +3,6 @@ with nothing half-installed, and says why. When the trouble is over, it goes on 
 """
 
 
-from lab import machine_state
 from lab.fleet import CONFIG, Lab, on
 from lab.node import Node
 from lab.wait import until
@@ -74,19 +73,6 @@ class Case:
         installed = self.node.versions(PACKAGES)
         assert installed == dict.fromkeys(PACKAGES, f"{self.number}.0"), installed
         self.clean()
-
-    def rolled_back(self) -> str:
-        """Waits until the node has undone the update and halted its group; what it says of it."""
-
-        def done() -> bool:
-            last = self.node.status()["last_cycle"]
-            return bool(last) and last["ended"] == "rolled-back" and self.node.phase() == "steady"
-
-        until("the update is undone", done, 90, 0.2, lambda: self.node.status())
-        self.unchanged()
-        [lock, *_] = self.node.status()["locks"]
-        assert lock["halt"], lock
-        return lock["halt"]["reason"]
 
     def left_out(self) -> str:
         """Waits until lab-a is updated and lab-b is as before; why. Nobody is halted for it."""
@@ -314,14 +300,13 @@ def full_at_unpack(case: Case) -> None:
     """The file system that a package is unpacked to runs full: undone, and installed once there is room."""
     place = "/usr/share/lab-b"
     case.node.script(f"cp -a {place} /run/lab-b; mount -t tmpfs -o size=300k tmpfs {place}; cp -a /run/lab-b/. {place}/")
-    before = machine_state.capture(case.node)
     case.offer(ballast=500_000)
     case.check()
-    reason = case.rolled_back()
-    before.assert_restored()
-    assert "No space left on device" in reason, reason
-    case.node.script(f"umount {place}")
-    case.node.rebootctl("resume")
+    until("the update is undone", lambda: case.node.phase() == "steady" and case.kept().get("lab-b") == "quarantined", 90)
+    assert "No space left on device" in str(case.node.verdicts()), case.node.verdicts()
+    until("the other package is updated", lambda: on(case.node, case.next, ["lab-a"]) and case.node.phase() == "steady", 90)
+    case.clean()
+    case.node.script(f"diff -r /run/lab-b {place} && umount {place}")
     case.updated()
 
 

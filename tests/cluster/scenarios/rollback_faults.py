@@ -104,6 +104,8 @@ def scripts_hang(lab: Lab, node: Node) -> None:
     lab.say(notes)
     assert "restarted.json" in notes and notes in node.rebootctl("status").stdout, notes
     node.script(f"test -s {notes.rpartition('log: ')[2]}")
+    # A killed script is no evidence, so the machine would try it again.
+    node.rebootctl("quarantine", "add", f"{APP}=3.0", "--reason", "it hangs")
 
 
 def rollback_is_tried_again(lab: Lab, node: Node) -> None:
