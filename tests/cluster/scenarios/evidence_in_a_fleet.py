@@ -82,6 +82,13 @@ def untried_library_stays_quarantined(machines: Machines, first: Node, second: N
     await_advice_to_restart(machines, first, service)
     assert unit_state(first, service) == unit_state(second, service) == "active", machines.describe()
 
+    first.script(f"systemctl restart {service} || true")
+    machines.wait("the status offers the rollback", lambda: "$ rebootctl rollback --now" in status_text(first), 20, checking=[first])
+    first.rebootctl("rollback", "--now", "--yes", "--wait")
+    assert on(first, "1.0", [library]) and unit_state(first, service) == "active", machines.describe()
+    machines.wait("the service's own update arrives", lambda: has_settled_on(second, service, "2.0"), checking=[first, second])
+    containment_of(machines, library, second)()
+
 
 def innocent_library_is_lifted_after_a_restart(machines: Machines, first: Node, second: Node, _third: Node) -> None:
     service, library = "shop-west", "lab-libtax"

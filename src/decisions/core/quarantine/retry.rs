@@ -325,6 +325,9 @@ impl Retry {
         let reason = match self.is_watched() {
             true if has_worked_for < PROOF_PERIOD => return None,
             true => "it has worked for a day",
+            false if self.is_cleared && self.proof.names().is_empty() => {
+                "an administrator has accepted what fails with the old version too"
+            }
             false => "it has worked in another attempt",
         };
         let name = self.batch().filter(|_| self.progress == Progress::Installed).map(|batch| {
@@ -356,13 +359,13 @@ impl Retry {
         if !stopped.is_empty() {
             (
                 format!("once {} runs", list(stopped)),
-                if self.is_cleared { RetryStep::Accept } else { RetryStep::Repair },
+                if self.is_cleared { RetryStep::Accept } else { RetryStep::RollBack },
             )
         } else if *lacks_reboot {
             ("after its next reboot".to_owned(), RetryStep::Wait)
         } else if !unrestarted.is_empty() {
             (
-                format!("after a restart of {}", list(unrestarted)),
+                format!("if a restart of {} works", list(unrestarted)),
                 RetryStep::Restart { units: unrestarted.clone() },
             )
         } else {
@@ -396,10 +399,14 @@ impl Retry {
             _ if !self.has_attempts_left() => return None,
             (Progress::NotOffered, _) => return None,
             (_, Some((when, step))) => (format!("tries {batch} again {when}"), step),
-            (_, None) => {
-                let step = if self.is_blocked() { RetryStep::Check } else { RetryStep::Window };
-                (format!("tries {batch} again in its next window"), step)
-            }
+            (_, None) => match self.outcome {
+                Some(Outcome::Blocked) => (format!("tries {batch} again later"), RetryStep::Check),
+                Some(Outcome::Unsound | Outcome::Faulted | Outcome::Killed) => (
+                    format!("tries {batch} again later, or after `rebootctl check`"),
+                    RetryStep::Window,
+                ),
+                _ => (format!("tries {batch} again in its next window"), RetryStep::Window),
+            },
         };
         Some(RetryOutlook::new(text, step))
     }

@@ -45,6 +45,8 @@ pub enum RetryStep {
     Repair,
     /// A repair of what has failed, or else its acceptance.
     Accept,
+    /// A repair of what fails with the installed batch, or else a rollback.
+    RollBack,
     /// A repair of the machine, which its next check notices.
     Check,
     Restart {

@@ -358,6 +358,9 @@ impl<'a> Failure<'a> {
             RetryStep::Accept => {
                 run("Repair that. To go on although it stays so", "rebootctl accept")
             }
+            RetryStep::RollBack => {
+                run("Repair that. To return to the previous versions", "rebootctl rollback --now")
+            }
             RetryStep::Check => {
                 run("Repair the cause. To have that noticed at once", "rebootctl check")
             }
@@ -365,7 +368,7 @@ impl<'a> Failure<'a> {
                 let units =
                     units.iter().map(|unit| shell_quote(unit)).collect::<Vec<_>>().join(" ");
                 run(
-                    "If that fails, `rebootctl rollback` goes back. To try it",
+                    "If that fails, `rebootctl rollback --now` goes back. To try it",
                     &format!("systemctl restart -- {units} && rebootctl check"),
                 )
             }

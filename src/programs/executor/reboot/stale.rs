@@ -28,6 +28,7 @@ use crate::{
 const STALE_SERVICES_RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long systemd may take to re-execute itself.
 const REEXEC_TIMEOUT: Duration = Duration::from_secs(60);
+const FAILED_SERVICE_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Lists the services that use replaced files, with the action planned for each.
 pub async fn report_stale_services(
@@ -118,14 +119,21 @@ pub async fn restart_stale_services(
     self::report_stale_services(context).await
 }
 
+/// Restarts those of the services `names` that ran when the job began, and starts those that had failed.
 pub(crate) async fn restart_recorded_services(
     context: &ExecutorContext,
     names: &[&str],
 ) -> Result<(), WorkloadError> {
-    let recorded =
-        record_file::load_workload_record(context)?.into_iter().flat_map(|record| record.units);
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
+    let is_named = |name: &String| names.contains(&name.as_str());
+    let failed: Vec<String> = record.failing.into_iter().filter(is_named).collect();
+    let mut failed = context.systemd.read_units(&failed).await?;
+    failed.retain(|_, unit| unit.active == "failed");
+    let failed: Vec<String> = failed.into_keys().collect();
+    context.systemd.reset_failed_units(&failed).await?;
+    context.systemd.start_units(&failed, FAILED_SERVICE_START_TIMEOUT).await?;
     let names: Vec<String> =
-        recorded.map(|unit| unit.name).filter(|name| names.contains(&name.as_str())).collect();
+        record.units.into_iter().map(|unit| unit.name).filter(is_named).collect();
     restart_where_allowed(
         context,
         &names,

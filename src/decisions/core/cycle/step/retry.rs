@@ -174,6 +174,8 @@ impl StateMachine<'_> {
         self.add_missing_retries();
         let is_retry = self.state.retries_of_job().next().is_some();
         self.change_retries(|retry, entry| retry.note_success(entry, &installed));
+        let mut retries = self.state.quarantine.retries.iter();
+        self.state.preparation.requested |= retries.any(|retry| retry.outlook().is_some());
         let next = &mut self.state.next_attempt;
         if is_retry || job.system_plan().is_some() {
             *next = NextAttempt { not_before: next.not_before, ..NextAttempt::default() };
