@@ -2,7 +2,6 @@
 with nothing half-installed, and says why. When the trouble is over, it goes on by itself.
 """
 
-
 from lab.fleet import CONFIG, Lab, on
 from lab.node import Node
 from lab.wait import until
@@ -333,5 +332,13 @@ def failing_prerm(case: Case) -> None:
     case.offer(prerm='case "$1" in upgrade|failed-upgrade) exit 1;; esac')
     case.updated()
     case.offer(prerm='[ "$1" != failed-upgrade ]')
-    reason = case.left_out()
-    assert "lab-b" in reason, reason
+
+    def is_other_updated() -> bool:
+        """Each check asks for another attempt with lab-b, which must not keep lab-a back."""
+        case.node.look()
+        return on(case.node, case.next, ["lab-a"]) and case.node.phase() == "steady"
+
+    until("lab-a alone is updated", is_other_updated, 90, 1, case.node.status)
+    until("lab-b is left out", lambda: case.node.phase() == "steady" and case.kept() == {"lab-b": "quarantined"}, 60)
+    assert on(case.node, f"{case.number}.0", ["lab-b"]) and not case.node.status()["locks"][0]["halt"], case.node.status()
+    case.clean()

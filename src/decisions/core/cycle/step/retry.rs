@@ -9,7 +9,7 @@ use crate::{
     cycle::{
         deferral,
         policy::RebootSchedule,
-        state::{Job, NextAttempt, Phase},
+        state::{Job, NextAttempt, Phase, PreparationTask, State},
     },
     health::Evidence,
     packages::unfinished::UnfinishedPackages,
@@ -66,8 +66,13 @@ impl StateMachine<'_> {
         if is_turn && self.awaits_configuration() {
             self.state.repairs.forget_attempts();
         }
+        let State { staged, preparation, .. } = &self.state;
+        let is_idle =
+            staged.is_none() && preparation.task == PreparationTask::Idle && !preparation.requested;
         self.change_retries(|retry, entry| {
-            retry.review(entry, is_turn);
+            // Such attempts have no limit, so they let the other updates go first.
+            let must_yield = retry.is_blocked() && retry.batch().is_none() && !is_idle;
+            retry.review(entry, is_turn && !must_yield);
             is_turn &= retry.progress != Progress::Due;
         });
     }
