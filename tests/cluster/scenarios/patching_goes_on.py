@@ -180,8 +180,11 @@ def service_fails_at_a_late_reboot(server: Server, node: Node) -> None:
     reboot(node)
     until("it is rolled back", lambda: " upgrade lab-libc:all 2.0 1.0" in node.read("/var/log/dpkg.log"), 150, 1, node.explain)
     await_version(node, "lab-libc", "2.0")
+    assert "lab-libc 2.0" in node.rebootctl("quarantine").stdout
+    node.script("rm /var/outage")
+    reboot(node)
+    until("the cycle ends", lambda: node.phase() == "steady", 90, 1, node.explain)
     server.is_unhindered()
-    node.script("rm /var/outage; systemctl restart shop")
 
 
 def unit_cannot_be_loaded(server: Server, node: Node) -> None:
