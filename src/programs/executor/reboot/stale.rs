@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_core::{
     error::format_error_chain,
+    glob::matches_any_glob,
     health::Evidence,
     packages::plan::PlanId,
     reboot::stale::{
@@ -119,7 +120,7 @@ pub async fn restart_stale_services(
     self::report_stale_services(context).await
 }
 
-/// Restarts those of the services `names` that ran when the job began, and starts those that had failed.
+/// Restarts those of the services `names` that ran when the job began, and starts the enabled ones that had failed.
 pub(crate) async fn restart_recorded_services(
     context: &ExecutorContext,
     names: &[&str],
@@ -128,7 +129,11 @@ pub(crate) async fn restart_recorded_services(
     let is_named = |name: &String| names.contains(&name.as_str());
     let failed: Vec<String> = record.failing.into_iter().filter(is_named).collect();
     let mut failed = context.systemd.read_units(&failed).await?;
-    failed.retain(|_, unit| unit.active == "failed");
+    failed.retain(|name, unit| {
+        let is_exempt =
+            matches_any_glob(&context.ignore, name) || !unit.restore_policy.is_required();
+        unit.active == "failed" && !unit.wanted_by.is_empty() && !is_exempt
+    });
     let failed: Vec<String> = failed.into_keys().collect();
     context.systemd.reset_failed_units(&failed).await?;
     context.systemd.start_units(&failed, FAILED_SERVICE_START_TIMEOUT).await?;
