@@ -20,6 +20,7 @@ use tracing::warn;
 use super::{
     checks, late_failures, losses,
     service_memory::{load_memory, save_memory},
+    still_down,
 };
 use crate::{context::ExecutorContext, conversions::or_dbus_failed_error, error::WorkloadError};
 
@@ -79,7 +80,7 @@ pub(crate) async fn report_service(
     {
         warn!("{}", format_error_chain(&error));
     }
-    losses::report_losses(context, &mut report).await?;
+    still_down::report_losses(context, &mut report).await?;
     Ok(report)
 }
 

@@ -1,30 +1,20 @@
-//! Stores what cycles have lost, and measures between cycles whether something that has failed works again.
+//! Stores what cycles have lost.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::path::PathBuf;
 
-use lockkeeper_core::{
-    cycle::service::ServiceReport, error::format_error_chain, glob::matches_any_glob,
-    health::is_system_unit,
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::state_file;
-use lockkeeper_workloads::{
-    check,
-    container::ContainerEngine,
-    losses::{LOSSES_SCHEMA, Losses},
-    record::{SystemdUnit, WorkloadRecord},
-    rootless::{prefix_with_user, split_user_prefix},
-};
+use lockkeeper_workloads::losses::{LOSSES_SCHEMA, Losses};
 use tracing::warn;
 
-use super::{checks, record::build_current_workload_record, users};
-use crate::{baseline, context::ExecutorContext, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 fn losses_path(context: &ExecutorContext) -> PathBuf {
     context.record_file.with_file_name("losses.json")
 }
 
 /// A damaged file counts as empty, so that it does not stop the updates for good.
-fn load(context: &ExecutorContext) -> Losses {
+pub(super) fn load(context: &ExecutorContext) -> Losses {
     let stored = state_file::read_state_file(&losses_path(context), LOSSES_SCHEMA);
     let stored = stored.inspect_err(|error| warn!("{}", format_error_chain(error)));
     let mut losses: Losses = stored.ok().flatten().unwrap_or_default();
@@ -44,76 +34,4 @@ pub(crate) fn edit(
         state_file::write_state_file(&losses_path(context), &losses)?;
     }
     Ok(())
-}
-
-/// Adds what is still lost to `report`.
-pub(super) async fn report_losses(
-    context: &ExecutorContext,
-    report: &mut ServiceReport,
-) -> Result<(), WorkloadError> {
-    let mut losses = load(context);
-    let down = find_down(context, &losses.names()).await?;
-    let back = &losses.names() - &down;
-    edit(context, |stored| stored.keep_only(&(&stored.names() - &back)))?;
-    losses.keep_only(&down);
-    report.faults.extend(losses.faults(&report.failing));
-    report.failing.extend(down);
-    Ok(())
-}
-
-/// Returns those of the workloads, checks and facts `names` that do not work now. A unit or a check that a person
-/// has removed, or has told lockkeeper to ignore, does not count.
-pub(crate) async fn find_down(
-    context: &ExecutorContext,
-    names: &BTreeSet<String>,
-) -> Result<BTreeSet<String>, WorkloadError> {
-    let (losses, ignored) = (load(context), context.current_verify_settings().ignore);
-    let (mut units, mut facts, mut others, mut health_checks) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for name in names {
-        let local = split_user_prefix(name).map_or(name.as_str(), |(_, local)| local);
-        let container = ContainerEngine::parse_workload_name(local).map(|(_, container)| container);
-        match losses.fact(name) {
-            _ if matches_any_glob(&context.ignore, container.unwrap_or(local)) => {}
-            Some(fact) if fact.is_exempted_by(|name| matches_any_glob(&ignored, name)) => {}
-            Some(fact) => facts.push(fact),
-            None if is_system_unit(name) => units.push(name.clone()),
-            None if container.is_some() || local != name => others.push(name),
-            None => health_checks.push(name),
-        }
-    }
-    let units = context.systemd.read_units(&units).await?.into_values();
-    let mut down: BTreeSet<String> =
-        units.filter(SystemdUnit::is_stopped_daemon).map(|unit| unit.name).collect();
-    if !health_checks.is_empty() {
-        let failing =
-            check::failed_health_check_names(&checks::run_health_checks(context).await, &[]);
-        down.extend(failing.into_iter().filter(|name| health_checks.contains(&name)));
-    }
-    if !(facts.is_empty() && others.is_empty()) {
-        let record = users::record_all_users_workloads(
-            context,
-            build_current_workload_record(context).await?,
-        )
-        .await?;
-        let running = working_workloads(&record);
-        down.extend(baseline::find_failing_facts(context, &record, &running, &facts).await);
-        down.extend(others.into_iter().filter(|name| !running.contains(*name)).cloned());
-    }
-    Ok(down)
-}
-
-fn working_workloads(record: &WorkloadRecord) -> BTreeSet<String> {
-    let mut names = record.workload_names();
-    for container in record
-        .containers
-        .iter()
-        .filter(|container| container.unhealthy || container.in_restart_loop)
-    {
-        names.remove(&container.to_string());
-    }
-    for (user, record) in &record.users {
-        names.extend(working_workloads(record).iter().map(|name| prefix_with_user(user, name)));
-    }
-    names
 }

@@ -30,6 +30,7 @@ pub(crate) mod retry_facts;
 mod service_memory;
 mod snapshot;
 pub(super) mod start_containers;
+mod still_down;
 pub(super) mod stopped_since_record;
 mod supervisor;
 pub(crate) mod user_protocol;

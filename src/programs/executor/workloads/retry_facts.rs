@@ -9,7 +9,7 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 use lockkeeper_workloads::record::SystemdUnit;
 
-use super::losses;
+use super::still_down;
 use crate::{
     context::ExecutorContext, disturbances, error::WorkloadError, package_manager, reboot::stale,
 };
@@ -44,7 +44,7 @@ pub(crate) async fn measure(
     units.retain(|_, unit| unit.load != "not-found");
     let unsettled = units.values().filter(|unit| !time_to_settle(unit).is_zero());
     let mut down: BTreeSet<String> = unsettled.map(|unit| unit.name.clone()).collect();
-    down.extend(losses::find_down(context, names).await?);
+    down.extend(still_down::find_down(context, names).await?);
     let stale = if units.is_empty() {
         Vec::new()
     } else {
