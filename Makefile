@@ -214,7 +214,7 @@ nights: needs-cluster $(DEB)
 	$(SUDO) tests/cluster/run-nights --deb $(DEB) $(SEED:%=--seed %) $(NIGHTS:%=--nights %)
 
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper
-soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc released-2b11f97
+soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc released-2b11f97 released-43d63fe
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
 
 ## test-next: packages and some scenarios on Debian testing, which changes daily

@@ -61,4 +61,4 @@ def upgrade(node: Node, package: Path) -> None:
 
 def is_new(node: Node) -> bool:
     """Tells the two packages apart."""
-    return "--add" in node.rebootctl("config", "set", "--help", check=False).stdout
+    return node.run("grep", "-rq", "RetryFacts", "/usr/libexec/lockkeeper", check=False).returncode == 0
