@@ -66,6 +66,7 @@ pub mod stage;
 mod stale_lists;
 mod statoverride;
 pub(crate) mod status;
+mod stopped_services;
 pub mod transaction;
 mod unused;
 pub(crate) mod uris;

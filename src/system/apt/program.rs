@@ -27,6 +27,11 @@ pub fn noninteractive_command(layout: &SystemPathLayout, name: &str) -> HostComm
     command.env("SYSTEMD_OFFLINE", "1")
 }
 
+/// Maintainer scripts take this directory for a running systemd, so it must never be created.
+pub(crate) fn has_systemd(layout: &SystemPathLayout) -> bool {
+    layout.is_running_system() && layout.path_under_root("run/systemd/system").is_dir()
+}
+
 /// Returns the paths that apt's configuration has for `keys`, such as `Dir::Etc::SourceList/f`.
 pub async fn query_apt_config_paths<const N: usize>(
     layout: &SystemPathLayout,

@@ -31,12 +31,19 @@ pub async fn has_unfinished_dpkg_work(layout: &SystemPathLayout) -> Result<bool,
 /// A failure of dpkg is only logged: a half-unpacked package needs its .deb again, which the
 /// transaction provides.
 pub async fn configure_pending(layout: &SystemPathLayout, log: &File) -> Result<(), AptError> {
-    let options = ["--force-confdef", "--force-confold", "--configure", "-a"];
-    let status =
-        hooks::run_dpkg_with_apt_hooks(layout, apt_get::dpkg_command(layout).args(options), log)
-            .await?;
+    configure(layout, &["-a".to_owned()], log).await
+}
+
+pub(crate) async fn configure(
+    layout: &SystemPathLayout,
+    packages: &[String],
+    log: &File,
+) -> Result<(), AptError> {
+    let options = ["--force-confdef", "--force-confold", "--configure"];
+    let dpkg = apt_get::dpkg_command(layout).args(options).args(packages);
+    let status = hooks::run_dpkg_with_apt_hooks(layout, dpkg, log).await?;
     if !status.success() {
-        tracing::warn!(%status, "dpkg --configure -a did not finish everything");
+        tracing::warn!(%status, "dpkg --configure did not finish everything");
     }
     Ok(())
 }

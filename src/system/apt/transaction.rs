@@ -26,6 +26,7 @@ use super::{
     repository::{self, LocalRepository},
     simulation::Simulation,
     space, stage,
+    stopped_services::Services,
 };
 
 /// An installation that is ready to run: the stage is verified, and other package managers are
@@ -108,6 +109,7 @@ pub async fn install_prepared_plan(
     ready: PreparedInstallation,
 ) -> Result<TransactionOutcome, AptError> {
     let stage = LocalRepository::for_stage(layout, &ready.plan);
+    let services = Services::measure(layout).await;
     for round in 1..=MAX_APT_RUNS {
         let upgrade = apt_get::with_install_options(
             repository::local_repository_install_command(layout, &stage).await?,
@@ -127,7 +129,7 @@ pub async fn install_prepared_plan(
         }
         tracing::warn!(%status, round, "apt-get failed; finishing the remaining work with dpkg");
         repair::unpack_damaged_packages_again(layout, &stage, &ready.log.file).await?;
-        repair::configure_pending(layout, &ready.log.file).await?;
+        services.configure_pending(layout, &ready.log.file).await?;
         let next = repository::simulate_local_repository_install(layout, &stage).await;
         if next.is_ok_and(|next| next.installs.is_empty() && next.removes.is_empty()) {
             break;

@@ -26,6 +26,7 @@ def scenario(lab: Lab) -> None:
         killed_script_is_tried_again,
         killed_service_is_tried_again,
         stopped_service_fails_no_update,
+        stopped_service_fails_no_script,
         conflict_during_the_installation,
         conflict_during_the_health_check,
         version_fills_the_disk,
@@ -101,6 +102,28 @@ def stopped_service_fails_no_update(machines: Machines, node: Node) -> None:
     assert node.rebootctl("healthy", check=False).returncode == 0, machines.describe()
     assert "nginx" not in login_line(node), login_line(node)
     assert not machines.quarantined() and not node.status()["locks"][0]["halt"], machines.describe()
+
+
+def stopped_service_fails_no_script(machines: Machines, node: Node) -> None:
+    """The postinst has debhelper's line for init scripts, which fails if the service does not start."""
+    name = "lab-strict"
+
+    def build(version: str, more: str = "") -> None:
+        unit = SERVICE_UNIT.format(name=name, start=f"/bin/sleep infinity\nExecStartPre=/usr/bin/test ! -e /run/{name}")
+        postinst = f"systemctl daemon-reload\nsystemctl enable -q {name}\ninvoke-rc.d {name} restart || exit 1\n{more}"
+        machines.lab.repo.files(name, version, {f"/lib/systemd/system/{name}.service": unit.encode()}, postinst=postinst)
+
+    machines.defer(f"systemctl disable --now {name}")
+    build("1.0")
+    machines.install([node], name)
+    node.script(f"systemctl stop {name}; touch /run/{name}")
+    build("2.0")
+    assert await_end_of_cycle(machines, node) == "done" and has_settled_on(node, name, "2.0"), machines.describe()
+    assert not machines.quarantined() and not node.script("dpkg --audit"), machines.describe()
+
+    build("3.0", "exit 1")
+    assert await_end_of_cycle(machines, node) == "rolled-back" and has_settled_on(node, name, "2.0"), machines.describe()
+    assert machines.quarantined() == {name} and not node.script("dpkg --audit"), machines.describe()
 
 
 def update_with_conflict(machines: Machines, node: Node, name: str, victim: str, timer: str = "") -> None:

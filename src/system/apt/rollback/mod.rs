@@ -40,6 +40,7 @@ use super::{
     installed::{self, DpkgPackage},
     locks, log_errors, repair,
     repository::{self, LocalRepository},
+    stopped_services::Services,
 };
 
 /// Prepares a rollback: verifies the saved packages, waits up to `lock_timeout` for other package
@@ -135,6 +136,7 @@ async fn roll_back_packages_and_files(
     ready: &PreparedRollback,
     files: &FileRestorer<'_>,
 ) -> Result<Vec<String>, AptError> {
+    let services = Services::measure(layout).await;
     let held = load_or_record_holds(layout, ready).await?;
     run_apt_mark(layout, &ready.saved, "unhold", &held).await?;
     // Failures in this pass can be ignored, because the last pass tries those files again.
@@ -145,7 +147,7 @@ async fn roll_back_packages_and_files(
         // A maintainer script may have failed because a file was missing, or because a new package
         // had left one behind.
         files.restore_files(RestorePass::Everything).await;
-        repair::configure_pending(layout, &ready.log.file).await?;
+        services.configure_pending(layout, &ready.log.file).await?;
     }
     let not_restored = files.restore_files(RestorePass::Everything).await;
     run_apt_mark(layout, &ready.saved, "hold", &held).await?;

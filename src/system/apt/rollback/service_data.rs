@@ -22,7 +22,10 @@ use super::{
     data_users,
     prepared::PreparedRollback,
 };
-use crate::{AptError, program::noninteractive_command};
+use crate::{
+    AptError,
+    program::{has_systemd, noninteractive_command},
+};
 
 /// The subcommand of `lockkeeper-executor` that a watched service runs before it starts, and the exit
 /// code with which it says that the service's data has been displaced.
@@ -256,11 +259,6 @@ fn guard<'a>(
         written.map_err(AptError::io("write", &path))?;
     }
     Ok(())
-}
-
-/// Maintainer scripts take this directory for a running systemd, so it must never be created.
-fn has_systemd(layout: &SystemPathLayout) -> bool {
-    layout.is_running_system() && layout.path_under_root("run/systemd/system").is_dir()
 }
 
 fn remove_drop_ins(layout: &SystemPathLayout, unit: &str) {
