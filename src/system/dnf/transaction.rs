@@ -4,6 +4,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use lockkeeper_core::{
+    disturbance::DisturbanceKind,
     error::format_error_chain,
     packages::plan::{PackageChange, Plan, PlanId},
 };
@@ -12,6 +13,7 @@ use lockkeeper_packages::{
     PackageError, locks,
     log::TransactionLog,
     plans::{self, TransactionDirection, TransactionOutcome},
+    quarantine::{self, BlamedPackages},
 };
 use tokio::time::{Instant, sleep};
 
@@ -189,7 +191,7 @@ async fn run_transaction(
     prepared: &PreparedDnfTransaction,
     deadline: Instant,
 ) -> Result<TransactionOutcome, PackageError> {
-    let PreparedDnfTransaction { changes, log, .. } = prepared;
+    let PreparedDnfTransaction { plan, changes, log, .. } = prepared;
     let mut touched = repair_interrupted(layout, prepared, prepared.resumed).await?;
     let before = installed::query_installed_rpms(layout).await?;
     if let Some(reason) =
@@ -222,6 +224,9 @@ async fn run_transaction(
     let differences =
         installed::differences_from_expected_rpms(&changes.expected_packages(&before), &after);
     let output = log.read_attempt_or_empty();
+    if changes.direction == TransactionDirection::Apply {
+        quarantine::store_blamed_packages(layout, &plan.id, find_killed_scripts(&output))?;
+    }
     // Files may have changed even if rpm's database has not.
     touched |= killed
         || output.is_empty()
@@ -312,6 +317,18 @@ fn determine_transaction_outcome(
 fn is_failed_script(line: &str) -> bool {
     (line.starts_with("Error in ") && line.contains(" scriptlet in rpm package "))
         || line.contains(" scriptlet failed")
+}
+
+/// Returns the packages whose scriptlets were killed, unless a scriptlet has failed by itself. rpm reports
+/// `%post(web-2-1.noarch) scriptlet failed, signal 9`.
+fn find_killed_scripts(log: &str) -> BlamedPackages {
+    let failures = log.lines().filter_map(|line| line.split_once(") scriptlet failed, "));
+    let killed = failures.map(|(script, end)| {
+        let name = script.split_once('(')?.1.rsplitn(3, '-').nth(2)?;
+        ["signal 9", "signal 15"].contains(&end.trim()).then(|| name.to_owned())
+    });
+    let names = killed.collect::<Option<_>>().unwrap_or_default();
+    BlamedPackages { names, disturbance: Some(DisturbanceKind::Killed) }
 }
 
 /// Extracts the first distinct error messages of dnf and rpm from a transaction log.

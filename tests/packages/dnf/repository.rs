@@ -40,6 +40,12 @@ impl Package {
         self
     }
 
+    /// Adds a scriptlet for the shell that the test puts at `/sh`.
+    pub fn shell_script(mut self, section: &str, commands: &str) -> Self {
+        let _ = writeln!(self.body, "{section} -p /sh\n{commands}");
+        self.tag("Provides: /sh")
+    }
+
     /// Adds `count` files of 64 KiB. Their names are the same in every version, but their content
     /// differs.
     pub fn data_files(mut self, count: u32) -> Self {

@@ -8,13 +8,16 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_core::{
+    disturbance::{Disturbance, DisturbanceKind},
+    packages::plan::Plan,
+};
 use lockkeeper_executor::packages::apply::verify_plan_packages;
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
     ExpectedPlanState,
     plans::{self, TransactionDirection, TransactionOutcome},
-    progress,
+    progress, quarantine,
 };
 
 use super::{
@@ -186,6 +189,26 @@ async fn a_failing_post_scriptlet_fails_the_plan_despite_dnfs_success_and_is_rol
     assert_eq!(system.packages(), name_set(["alpha-2-1", "beta-2-1"]));
     assert_eq!(roll_back(&system, &plan.id).await, TransactionOutcome::Complete);
     assert_eq!(system.packages(), before);
+}
+
+#[tokio::test]
+async fn a_killed_scriptlet_is_told_from_one_that_fails() {
+    for (script, expected) in [("kill -KILL $$", Some(DisturbanceKind::Killed)), ("exit 1", None)] {
+        let repository = Repository::with(&[Package::new("web-app", "1")]);
+        let system = System::with(&repository, &["web-app"]);
+        let libraries = run(Command::new("ldd").arg("/bin/sh"));
+        let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/'));
+        run(Command::new("cp")
+            .args(["--parents", "--dereference"])
+            .args(libraries)
+            .arg(system.root()));
+        fs::copy("/bin/sh", system.root().join("sh")).unwrap();
+        repository.add(&[Package::new("web-app", "2").shell_script("%post", script)]);
+        let plan = check_and_stage(&system).await;
+        let reason = failure_reason(apply(&system, &plan.id).await);
+        let (_, found) = quarantine::explain_failed_installation(&system.layout, &plan.id).unwrap();
+        assert_eq!(found, expected.map(|kind| Disturbance::new(kind, "web-app")), "{reason}");
+    }
 }
 
 #[tokio::test]
