@@ -72,6 +72,7 @@ def scenario(lab: Lab) -> None:
         crash_after_a_signal_fails_the_update,
         stop_by_a_person_is_respected,
         silent_engine_ends_no_late_failure,
+        stopped_engine_ends_no_late_failure,
     )
 
 
@@ -214,3 +215,18 @@ def silent_engine_ends_no_late_failure(host: EvidenceHost) -> None:
         node.script("systemctl kill --kill-whom main --signal CONT docker.service; systemctl stop lab-backup.service")
     until("it is rolled back", lambda: node.phase() == "steady" and host.versions() == {"loop-web-1": 1}, WATCH, 2, node.verdicts)
     assert host.is_quarantined(bad), host.quarantine()
+
+
+def stopped_engine_ends_no_late_failure(host: EvidenceHost) -> None:
+    node = host.node
+    bad = crash_after_update(host, "paused")
+    # A container that a person has touched is not rolled back automatically.
+    node.script("docker restart paused-web-1")
+    until("the failure is noticed", lambda: node.state().get("late_failure"), WATCH, 2, node.verdicts)
+    node.script("systemctl stop docker.socket docker.service")
+    try:
+        host.set()
+        until("the engine is missed", lambda: "docker is not running" in str(node.state().get("late_failure")), 60, 1, node.verdicts)
+        assert node.rebootctl("healthy", check=False).returncode != 0 and host.is_quarantined(bad), node.verdicts()
+    finally:
+        node.script("systemctl start docker.socket docker.service")

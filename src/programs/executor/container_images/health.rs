@@ -6,7 +6,7 @@ use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{health::HealthReport, packages::version::NamedVersion, reason::Reason};
 use lockkeeper_host::{clock, error_quote};
 use lockkeeper_workloads::{
-    container::Container,
+    container::{Container, ContainerEngine},
     container_images::{
         journal::{StartedUpdate, UpdateStep},
         judge::{ContainerFailure, UpdateHealth},
@@ -142,15 +142,27 @@ pub(super) async fn find_crashes(
 ) -> Result<Failures, WorkloadError> {
     let (now, mut found) = (clock::wall_clock_now(), Failures::new());
     let booted = now.checked_sub(Duration::from_millis(clock::monotonic_now().0)).unwrap_or(now);
-    let has_podman =
-        change.items.iter().flat_map(|item| &item.restarts).any(|name| name.ends_with("(podman)"));
-    for client in containers::connect_busy_engines(&context.systemd, has_podman).await? {
-        let names = change
-            .items
-            .iter()
-            .flat_map(|item| &item.restarts)
-            .filter_map(|name| name.split(' ').nth(1));
-        for container in client.inspect_named_containers(&names.collect::<Vec<_>>()).await? {
+    let own: Vec<_> = change
+        .items
+        .iter()
+        .flat_map(|item| &item.restarts)
+        .filter_map(|name| ContainerEngine::parse_workload_name(name))
+        .collect();
+    let has_podman = own.iter().any(|(engine, _)| *engine == ContainerEngine::Podman);
+    let clients = containers::connect_busy_engines(&context.systemd, has_podman).await?;
+    // To stop an engine ends no failure. A person has done that, so a person decides on the rollback.
+    for (engine, name) in
+        own.iter().filter(|(engine, _)| clients.iter().all(|client| client.engine() != *engine))
+    {
+        let name = engine.workload_name(name);
+        if failing.contains(&name) {
+            let text = format!("{name} has failed, and {engine} is not running");
+            found.insert(name, Failure { text, cause: LikelyCause::Unknown });
+        }
+    }
+    let names: Vec<&str> = own.iter().map(|(_, name)| *name).collect();
+    for client in clients {
+        for container in client.inspect_named_containers(&names).await? {
             let name = container.workload_name();
             let is_own =
                 change.item_restarting(&name).is_some_and(|item| item.new == container.image_id);
