@@ -20,7 +20,14 @@ const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// If lockkeeper stops checking, snapd goes on by itself after this long.
 const SHORTEST_HOLD: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// The tasks of a refresh that come before anything of the new revision runs.
-const DOWNLOAD_TASKS: [&str; 4] = ["prerequisites", "download-snap", "validate-snap", "mount-snap"];
+const TASKS_BEFORE_NEW_REVISION: [&str; 6] = [
+    "prerequisites",
+    "download-snap",
+    "validate-snap",
+    "mount-snap",
+    "stop-snap-services",
+    "unlink-current-snap",
+];
 
 /// An installed snap, or a revision in the store, as snapd describes it.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -109,12 +116,9 @@ impl SnapChange {
     /// Returns whether a failed refresh has got far enough for the new revision to be at fault.
     #[must_use]
     pub fn has_failed_by_revision(&self) -> bool {
-        let is_busy = self.err.as_ref().is_some_and(|error| error.contains("has running "));
-        !is_busy
-            && self
-                .tasks
-                .iter()
-                .any(|task| task.status == "Error" && !DOWNLOAD_TASKS.contains(&&*task.kind))
+        self.tasks
+            .iter()
+            .any(|task| task.status == "Error" && !TASKS_BEFORE_NEW_REVISION.contains(&&*task.kind))
     }
 }
 
@@ -239,10 +243,12 @@ mod tests {
             lxd.runs_command_in("snap.lxd.lxc-3f2a.scope")
                 && !lxd.runs_command_in("snap.lxd.daemon.service")
         );
-        for (error, is_fault) in
-            [("snap \"lxd\" has running apps (lxc)", false), ("cannot stop it", true)]
-        {
-            let change = serde_json::json!({"err": error, "tasks": [{"kind": "unlink-current-snap", "status": "Error"}]});
+        for (task, is_fault) in [
+            ("unlink-current-snap", false),
+            ("stop-snap-services", false),
+            ("start-snap-services", true),
+        ] {
+            let change = serde_json::json!({"err": "it has running jobs", "tasks": [{"kind": task, "status": "Error"}]});
             assert_eq!(SnapChange::deserialize(change).unwrap().has_failed_by_revision(), is_fault);
         }
     }
