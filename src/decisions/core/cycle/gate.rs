@@ -213,6 +213,7 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
         reason,
         order: tracked.order,
         changed: tracked.changed,
+        unconfigured: tracked.unconfigured.clone(),
         unmatched,
         versions,
     })

@@ -10,8 +10,6 @@ use crate::{lock::order::FleetOrder, packages::named::NamedPackages, reason::Rea
 
 /// Begins the reason why a machine that has nothing more to install still lacks the fix.
 pub const NOT_FIXED: &str = "not fixed";
-/// Begins the reason why a rollback that has restored the old versions is no success.
-pub const ROLLBACK_UNFINISHED: &str = "rolled back, but not finished";
 
 /// A request to check for updates, and to install them without waiting for a window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -39,6 +37,9 @@ pub struct TrackedRequest {
     /// Something has been installed or rolled back for the request, whatever its outcome.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub changed: bool,
+    /// A package that a rollback has left unconfigured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unconfigured: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedPackages>,
 }
@@ -74,6 +75,8 @@ pub struct RequestStatus {
     /// Something has been installed or rolled back for the request, whatever its outcome.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfigured: Option<String>,
     /// The names in the request that match no installed package.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unmatched: BTreeSet<String>,
@@ -97,10 +100,7 @@ impl RequestStatus {
     pub fn describe(&self) -> Option<Reason> {
         use RequestOutcome::{Aborted, Cancelled, Refused};
         let outcome = match self.outcome? {
-            Refused
-                if self.reason.starts_with(NOT_FIXED)
-                    || self.reason.starts_with(ROLLBACK_UNFINISHED) =>
-            {
+            Refused if self.unconfigured.is_some() || self.reason.starts_with(NOT_FIXED) => {
                 return Some(self.reason.clone());
             }
             Refused | Cancelled | Aborted if self.changed => "installed, but not finished",

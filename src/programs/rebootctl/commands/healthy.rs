@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper_api::agent::{AgentStatusDoc, RequestProgressDoc};
 use lockkeeper_core::cycle::{
-    request::{ROLLBACK_UNFINISHED, RequestOutcome, RequestStatus},
+    request::{RequestOutcome, RequestStatus},
     verdict::{Verdict, VerdictCode},
 };
 use tokio::time::{Instant, sleep};
@@ -77,9 +77,7 @@ pub(super) async fn wait_until_healthy(limit: Duration, this_boot: bool) -> Resu
 fn has_request_failed(request: &RequestStatus) -> bool {
     match request.outcome {
         None | Some(RequestOutcome::Cancelled) => false,
-        Some(RequestOutcome::Refused) => {
-            !request.changed || request.reason.starts_with(ROLLBACK_UNFINISHED)
-        }
+        Some(RequestOutcome::Refused) => !request.changed || request.unconfigured.is_some(),
         Some(outcome) => outcome > RequestOutcome::Done,
     }
 }
@@ -122,10 +120,10 @@ mod tests {
                 RequestStatus { outcome: Some(outcome), changed, ..RequestStatus::default() };
             assert_eq!(has_request_failed(&request), has_failed, "{request:?}");
         }
-        let (outcome, reason) = (Some(RequestOutcome::Refused), ROLLBACK_UNFINISHED.into());
+
         assert!(has_request_failed(&RequestStatus {
-            outcome,
-            reason,
+            outcome: Some(RequestOutcome::Refused),
+            unconfigured: Some("web".to_owned()),
             changed: true,
             ..RequestStatus::default()
         }));

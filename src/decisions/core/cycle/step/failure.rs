@@ -9,7 +9,7 @@ use crate::{
         failure::{FailureStage, FirstFailure, Halt, RollbackScope},
         failure_reason, gate,
         quarantine::{Blame, SuspectEvidence},
-        request::{ROLLBACK_UNFINISHED, RequestOutcome},
+        request::RequestOutcome,
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, Job, Phase},
         verdict::{Verdict, VerdictCode},
     },
@@ -177,9 +177,11 @@ impl StateMachine<'_> {
         let unconfigured = &report.details.unconfigured;
         if let Some(package) = unconfigured.first() {
             let why = format!(
-                "{ROLLBACK_UNFINISHED}: {package} is back, but cannot be configured: see `rebootctl status`"
+                "rolled back, but not finished: {package} is back, but cannot be configured: see `rebootctl status`"
             );
             self.note_request_outcome(RequestOutcome::Refused, why);
+            let open = self.state.tracked_request.iter_mut().filter(|request| !request.has_ended);
+            open.for_each(|request| request.unconfigured = Some(package.clone()));
         }
         let Some(Blame { entry: id, retried, .. }) = job.blame().cloned() else { return };
         let old = match job.stage() {
