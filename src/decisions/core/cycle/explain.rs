@@ -264,7 +264,7 @@ fn describe_way_out_of_failure(
 /// after it offers a rollback. A machine's record has only that text, in every version.
 #[must_use]
 pub fn read_failed_verdict(text: &Reason) -> (Reason, bool) {
-    let end = text.find(&format!("; {SLOT_IS_KEPT}")).unwrap_or(text.len());
+    let end = text.rfind(&format!("; {SLOT_IS_KEPT}")).unwrap_or(text.len());
     (text.fitted(|line| line[..end].to_owned()), text[end..].contains(ROLLBACK_OFFER))
 }
 

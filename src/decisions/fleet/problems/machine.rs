@@ -199,7 +199,7 @@ fn find_blocking_verdicts<'a>(
         let Delays { listed, message, trouble } = code.condition().level.delays();
         let (kind, severity) = match code.problem_kind() {
             ProblemKind::Down => return None,
-            _ if code == VerdictCode::NoSecuritySource && text.contains(NO_ALLOWED_ARCHIVE) => {
+            _ if code == VerdictCode::NoSecuritySource && **text == *NO_ALLOWED_ARCHIVE => {
                 return None;
             }
             // Its step would cancel the cycle.
