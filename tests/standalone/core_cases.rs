@@ -103,7 +103,7 @@ fn admin_reboot_state(requests: u32) -> State {
 
 #[test]
 fn admin_reboot_is_retried_after_logind_refuses_it() {
-    let refused = EffectOutcome::RebootRefused("inhibited by backup".into());
+    let refused = EffectOutcome::RebootRefused("inhibited by backup".into(), None);
     let event = done(EffectId(7), refused);
     let refused = step(&admin_reboot_state(1), &policy("web-1"), now(NIGHT, 1000), event).state;
     assert_eq!(refused.phase.name(), "restoring");
@@ -356,7 +356,7 @@ fn half_hour_inhibitor_after_a_crash_does_not_exhaust_the_reboot_requests() {
         let at = now(NIGHT + minute * 60, 60_000 * u64::try_from(minute).unwrap());
         state = step(&state, &policy("web-1"), at, Event::Tick).state;
         if let PhaseEffectStatus::Running { id, .. } = state.task {
-            let refused = EffectOutcome::RebootRefused("inhibited by backup".into());
+            let refused = EffectOutcome::RebootRefused("inhibited by backup".into(), None);
             state = step(&state, &policy("web-1"), at, done(id, refused)).state;
         }
         assert_eq!(state.phase.name(), "rebooting", "after {minute} minutes");

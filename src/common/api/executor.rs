@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use lockkeeper_core::{
     change::Change,
     cycle::{
-        progress::UpdateTaskProgress, service::ServiceReport, state::FailureCause, verdict::Verdict,
+        blocker::CycleBlockerKind, progress::UpdateTaskProgress, service::ServiceReport,
+        state::FailureCause, verdict::Verdict,
     },
     disturbance::Disturbance,
     health::{Evidence, HealthReport, StartingWorkload},
@@ -236,10 +237,28 @@ pub enum RebootReport {
     /// The plan cannot be installed during the next boot, so no reboot was started.
     NotReady { reason: String },
     /// logind or a shutdown inhibitor refused the reboot, so none was started.
-    Refused {
-        /// The program that refused the reboot, and its reason.
-        reason: String,
-    },
+    Refused(Refusal),
+}
+
+/// Why the executor would not install a plan, or would not reboot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    pub reason: String,
+    /// Set if the agent treats this cause differently from others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<CycleBlockerKind>,
+}
+
+impl Refusal {
+    #[must_use]
+    pub fn new(kind: CycleBlockerKind, reason: String) -> Self {
+        Self { reason, kind: Some(kind) }
+    }
+
+    #[must_use]
+    pub fn other(reason: &impl ToString) -> Self {
+        Self { reason: reason.to_string(), kind: None }
+    }
 }
 
 /// The reply to `MissingImageData`: the parts of a system image that still have to be downloaded.
@@ -374,7 +393,9 @@ interface! {
     /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
     /// `plan` is empty, returns why the image slots or the next kernel forbid a reboot. Otherwise
     /// returns the failing configuration tests of the services that the plan or reboot would stop.
-    fn find_install_or_reboot_blocker as "Against"(plan: &str) -> Json<Option<String>>;
+    fn find_refusal(plan: &str) -> Json<Option<Refusal>>;
+    /// Like `FindRefusal`, but returns only the reason.
+    fn describe_refusal as "Against"(plan: &str) -> Json<Option<String>>;
     /// Reports any running package manager, and any half-installed packages.
     fn unfinished_package_work as "Unfinished"() -> Json<UnfinishedPackages>;
     /// Completes an interrupted dpkg run as far as possible, in a transient unit, and waits for the

@@ -3,13 +3,13 @@
 
 use lockkeeper_api::{error::Error, executor::UpdateCheckReport};
 use lockkeeper_apt::kernel;
+use lockkeeper_boot::boot_check;
 use lockkeeper_core::{
     packages::{
         plan::PlanId,
         version::{InstalledPackage, NamedVersion},
     },
     quarantine::{MAX_QUARANTINE_BYTES, Quarantine},
-    reboot::kernel_trial::boot_check,
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{PackageError, plans, quarantine};

@@ -8,7 +8,7 @@ use lockkeeper_api::{
     error::Error,
     executor::{
         Changelog, ExecutorMethods, HookCycleInfo, HooksReport, InstallReport, InstalledReview,
-        MissingImageData, RebootReport, RollbackReply, RollbackReport, StagedPlanDetails,
+        MissingImageData, RebootReport, Refusal, RollbackReply, RollbackReport, StagedPlanDetails,
         UpdateCheckReport,
     },
     rollback::RollbackPreview,
@@ -47,7 +47,7 @@ use super::{
         check_json_argument, json_reply, or_dbus_failed_error, or_dbus_package_error,
         parse_optional_plan_id, parse_plan_id, validate_boot_id,
     },
-    cycle::{announce, health, hooks},
+    cycle::{announce, health, hooks, refusal},
     lock::gone,
     object::AuthorizedCall,
     packages::{
@@ -57,8 +57,8 @@ use super::{
     reboot::{heartbeat, kernel_trial, request, soft, stale},
     review, update_check,
     workloads::{
-        checks, config_test, failed_units, late_failures, losses, outlook, record, record_file,
-        restore, retry_facts, verify,
+        checks, failed_units, late_failures, losses, outlook, record, record_file, restore,
+        retry_facts, verify,
     },
 };
 use crate::{
@@ -263,20 +263,13 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, because checking for blockers changes nothing.
-    async fn find_install_or_reboot_blocker(
-        &self,
-        plan: &str,
-    ) -> Result<Json<Option<String>>, Error> {
-        json_reply(&match parse_optional_plan_id(plan)? {
-            Some(plan) => {
-                let blocker = apply::find_plan_blocker(&self.context, &plan).await?;
-                match blocker.map(|why| why.to_string()) {
-                    None => config_test::find_config_test_plan_refusal(&self.context, &plan).await,
-                    refusal => refusal,
-                }
-            }
-            None => request::find_reboot_refusal(&self.context).await?,
-        })
+    async fn find_refusal(&self, plan: &str) -> Result<Json<Option<Refusal>>, Error> {
+        json_reply(&refusal::find(&self.context, parse_optional_plan_id(plan)?).await?)
+    }
+
+    async fn describe_refusal(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
+        let refusal = refusal::find(&self.context, parse_optional_plan_id(plan)?).await?;
+        json_reply(&refusal.map(|refusal| refusal.reason))
     }
 
     /// Takes no lock, so that the agent can learn which package manager it is waiting for.

@@ -3,6 +3,7 @@
 //! what trial boots of kernels and of image slots share: boot entries, kernel arguments, the timer, and the
 //! choice of the initrd tool.
 
+pub mod boot_check;
 pub mod boot_files;
 pub mod boot_loader;
 pub mod crash_log;

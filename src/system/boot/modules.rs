@@ -5,14 +5,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{
-    error::format_error_chain,
-    glob::matches_glob,
-    reboot::kernel_trial::boot_check::{InitrdContents, KernelFiles, ModuleNames, module_names},
-};
+use lockkeeper_core::{error::format_error_chain, glob::matches_glob};
 use lockkeeper_host::{command::last_lines, layout::SystemPathLayout, mounts};
 
-use crate::initrd_tool::InitrdTool;
+use crate::{
+    boot_check::{InitrdContents, KernelFiles, ModuleNames, module_names},
+    initrd_tool::InitrdTool,
+};
 
 /// Compares the `next` kernel's modules with those that the `running` kernel uses.
 #[must_use]
@@ -147,7 +146,7 @@ pub async fn inspect_initrd(initrd: &Path) -> InitrdContents {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use lockkeeper_core::reboot::kernel_trial::boot_check::find_boot_refusal;
+    use crate::boot_check::find_boot_refusal;
 
     use super::*;
 

@@ -4,7 +4,10 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::executor::{InstallReport, RebootReport};
+use lockkeeper_api::{
+    executor::Refusal,
+    executor::{InstallReport, RebootReport},
+};
 use lockkeeper_boot::kexec;
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
@@ -305,7 +308,7 @@ impl<'a> ImagePlan<'a> {
             LogindRebootResponse::Refused(reason) => {
                 tracing::warn!("the reboot into the image slot was refused: {reason}");
                 self.cancel_trial(bus).await?;
-                Ok(RebootReport::Refused { reason })
+                Ok(RebootReport::Refused(Refusal::other(&reason)))
             }
         }
     }

@@ -506,7 +506,7 @@ async fn unstaged_plan_is_reported_as_blocked_before_it_starts() {
     let bus = Bus::start();
     let _served = start_executor(&bus, vec![current_uid()], NEVER_IDLE).await;
     let executor = ExecutorProxy::new(&bus.connect().await).await.unwrap();
-    let response = executor.find_install_or_reboot_blocker(&"ab".repeat(32)).await.unwrap();
+    let response = executor.describe_refusal(&"ab".repeat(32)).await.unwrap();
     let why = response.parse().unwrap();
     assert!(why.unwrap().contains("is not staged"));
 }

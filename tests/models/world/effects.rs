@@ -108,7 +108,10 @@ impl World {
                 Some(self.change_quarantine(setup, change, *survey))
             }
             Effect::Reboot(_) if self.refuse_quarantined_kernel(setup, n) => {
-                Some(EffectOutcome::RebootRefused("the kernel is quarantined".into()))
+                Some(EffectOutcome::RebootRefused(
+                    "the kernel is quarantined".into(),
+                    Some(CycleBlockerKind::Kernel),
+                ))
             }
             // Only one apply or rollback unit runs at a time, so wait until the running one ends.
             Effect::Apply(_) | Effect::FinishApplyAtBoot(_) | Effect::RollBack(_)
@@ -285,12 +288,12 @@ impl World {
                 EffectOutcome::RollbackImpossible(text())
             }
             (EffectFault::Refused, Effect::Reboot(_), None) => {
-                EffectOutcome::RebootRefused(text().into())
+                EffectOutcome::RebootRefused(text().into(), None)
             }
             (EffectFault::Refused, Effect::ApplyAtBoot { .. }, None) => {
                 // A refusal cancels an installation that an earlier request scheduled.
                 self.machine_mut(n).install_at_boot = None;
-                EffectOutcome::RebootRefused(text().into())
+                EffectOutcome::RebootRefused(text().into(), None)
             }
             (EffectFault::PlanRejected, Effect::ApplyAtBoot { .. }, None) => {
                 EffectOutcome::ApplyRefused(text())

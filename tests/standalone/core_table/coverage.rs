@@ -86,7 +86,7 @@ fn outcome_index(outcome: &EffectOutcome) -> usize {
         EffectOutcome::ApplyFailed(_) => 10,
         EffectOutcome::RebootEvidenceRead(_) => 11,
         EffectOutcome::RebootAccepted => 12,
-        EffectOutcome::RebootRefused(_) => 13,
+        EffectOutcome::RebootRefused(..) => 13,
         EffectOutcome::Restored(_) => 14,
         EffectOutcome::Verified(_) => 15,
         EffectOutcome::Confirmed => 16,

@@ -158,7 +158,7 @@ pub fn outcomes() -> Vec<(&'static str, EffectOutcome)> {
         ("evidence: none", EffectOutcome::RebootEvidenceRead(Evidence::No)),
         ("evidence: unknown", EffectOutcome::RebootEvidenceRead(evidence_unknown())),
         ("reboot accepted", EffectOutcome::RebootAccepted),
-        ("reboot refused", EffectOutcome::RebootRefused(text("inhibited by backup").into())),
+        ("reboot refused", EffectOutcome::RebootRefused(text("inhibited by backup").into(), None)),
         ("restored", EffectOutcome::Restored(vec![text("web.service")])),
         ("verified: healthy", EffectOutcome::Verified(healthy)),
         ("verified: failing", EffectOutcome::Verified(unhealthy)),

@@ -9,7 +9,7 @@ use super::{
     job::Job,
     verdict::{Verdict, VerdictCode},
 };
-use crate::{health::Evidence, reboot::kernel_trial::boot_check::boot_refusal_verdict};
+use crate::health::Evidence;
 
 /// How long after boot a cycle waits for the system clock to synchronise.
 pub const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,6 +48,8 @@ pub enum CycleBlockerKind {
     ConfigTest,
     /// The kernel that the next boot starts would not boot.
     Kernel,
+    /// A reboot would put a quarantined version into effect.
+    Quarantined,
     /// Too few machines of a group would stay in service.
     Group,
     /// Another machine is the first to try a version.
@@ -58,7 +60,7 @@ pub enum CycleBlockerKind {
 }
 
 impl CycleBlockerKind {
-    fn blocking_verdict(self, text: String) -> Verdict {
+    pub(crate) fn blocking_verdict(self, text: String) -> Verdict {
         match self {
             Self::Users => Verdict::new(VerdictCode::UsersLoggedIn, text),
             Self::Units => Verdict::new(VerdictCode::UnitRunning, text),
@@ -72,7 +74,8 @@ impl CycleBlockerKind {
                 Verdict::new(VerdictCode::RollbackRefused, format!("cannot roll back: {text}"))
             }
             Self::ConfigTest => Verdict::new(VerdictCode::ConfigTestFailed, text),
-            Self::Kernel => boot_refusal_verdict(text),
+            Self::Kernel => Verdict::new(VerdictCode::KernelNotReady, text),
+            Self::Quarantined => Verdict::new(VerdictCode::Quarantined, text),
             Self::Group => Verdict::new(VerdictCode::GroupDegraded, text),
             Self::FirstUse => Verdict::new(VerdictCode::FirstUse, text),
             Self::Checks => Verdict::new(VerdictCode::RecordFailed, text),
@@ -104,7 +107,7 @@ impl CycleBlockerKind {
             Self::Plan => "whether the staged update can be installed",
             Self::Rollback => "whether the update can be rolled back",
             Self::ConfigTest => "whether all services could start again",
-            Self::Kernel => "whether the next kernel can boot",
+            Self::Kernel | Self::Quarantined => "whether the next boot would work",
             Self::Group | Self::FirstUse => "what the other machines are doing",
             Self::Checks => "whether the health checks can be run",
             Self::Clock => "whether the clock is synchronised",
@@ -183,6 +186,7 @@ pub fn ensure_job_not_blocked(job: &Job, blockers: &[BlockerProbeResult]) -> Res
         CycleBlockerKind::PackagesBroken
         | CycleBlockerKind::PackagesChanged
         | CycleBlockerKind::Kernel
+        | CycleBlockerKind::Quarantined
             if job.run_command_caller().is_some() =>
         {
             false

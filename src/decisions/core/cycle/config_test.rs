@@ -13,9 +13,6 @@ use crate::{
     packages::plan::{PackageChange, Plan},
 };
 
-/// The agent recognises the executor's refusal by this prefix, so it must not change.
-const CONFIG_TEST_FAILURE_PREFIX: &str = "the configuration test of ";
-
 /// The output of each failing configuration test, by unit.
 pub type ConfigTestFailures = BTreeMap<String, String>;
 
@@ -94,7 +91,7 @@ pub fn config_test_failure_verdicts(
 ) -> impl Iterator<Item = Verdict> {
     failures.iter().map(|(unit, output)| {
         let text = format!(
-            "{CONFIG_TEST_FAILURE_PREFIX}{unit} fails: {output}; the service would not start \
+            "the configuration test of {unit} fails: {output}; the service would not start \
              again, so its restart, its updates and reboots wait: fix the configuration, or add \
              \"config {unit}\" to verify.ignore"
         );
@@ -108,12 +105,6 @@ pub fn describe_config_test_refusal(failures: &ConfigTestFailures) -> Option<Str
     let texts: Vec<String> =
         config_test_failure_verdicts(failures).map(|verdict| verdict.text.into()).collect();
     (!texts.is_empty()).then(|| texts.join("; "))
-}
-
-/// Returns whether the executor's `reason` comes from [`describe_config_test_refusal`].
-#[must_use]
-pub fn is_config_test_refusal(reason: &str) -> bool {
-    reason.starts_with(CONFIG_TEST_FAILURE_PREFIX)
 }
 
 #[cfg(test)]
@@ -191,10 +182,6 @@ mod tests {
         assert_eq!(describe_config_test_refusal(&ConfigTestFailures::new()), None);
         let failures = [("nginx.service".to_owned(), "no certificate".to_owned())].into();
         let reason = describe_config_test_refusal(&failures).unwrap();
-        assert!(
-            is_config_test_refusal(&reason)
-                && reason.contains("nginx.service fails: no certificate")
-        );
-        assert!(!is_config_test_refusal("the configuration cannot be read"));
+        assert!(reason.contains("nginx.service fails: no certificate"));
     }
 }

@@ -7,9 +7,15 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    blocker::BlockerProbeResult, command::RunCommandEvent, effect::EffectId,
-    job::FailureAcceptance, pending_changes::FoundChanges, quarantine::QuarantineReceipt,
-    request::InstallRequest, rollback::RollbackRequest, service::LateFailure,
+    blocker::{BlockerProbeResult, CycleBlockerKind},
+    command::RunCommandEvent,
+    effect::EffectId,
+    job::FailureAcceptance,
+    pending_changes::FoundChanges,
+    quarantine::QuarantineReceipt,
+    request::InstallRequest,
+    rollback::RollbackRequest,
+    service::LateFailure,
 };
 use crate::{
     disturbance::Disturbance,
@@ -192,7 +198,7 @@ pub enum EffectOutcome {
     /// The reboot request was accepted. The reboot may happen immediately or later.
     RebootAccepted,
     /// The reboot request was refused, so this request will not cause a reboot.
-    RebootRefused(Reason),
+    RebootRefused(Reason, Option<CycleBlockerKind>),
     /// `Restore` has finished. Lists the workloads that it had to start.
     Restored(Vec<String>),
     /// `Verify` has checked the node's health.
@@ -238,7 +244,7 @@ impl EffectOutcome {
             Self::RollbackFailed(_) => "undo-failed",
             Self::RebootEvidenceRead(_) => "evidence-read",
             Self::RebootAccepted => "reboot-accepted",
-            Self::RebootRefused(_) => "reboot-refused",
+            Self::RebootRefused(..) => "reboot-refused",
             Self::Restored(_) => "restored",
             Self::Verified(_) => "verified",
             Self::StillStarting(_) => "awaited",

@@ -6,13 +6,13 @@ use std::{path::Path, time::Duration};
 use lockkeeper_api::{
     Json,
     error::is_unknown_method,
-    executor::{ExecutorProxy, RebootReport},
+    executor::{ExecutorProxy, RebootReport, Refusal},
 };
 use lockkeeper_config::settings::{BatteryPolicy, BlockerSettings, LoggedInUsersPolicy};
 use lockkeeper_core::{
     cycle::{
         blocker::{self, BlockerProbeResult, CycleBlockerKind},
-        config_test::{self, ConfigTestScope},
+        config_test::ConfigTestScope,
         event::EffectOutcome,
         gate,
         hook::HookPoint,
@@ -21,7 +21,6 @@ use lockkeeper_core::{
     error::format_error_chain,
     health::Evidence,
     packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
-    reboot::kernel_trial::boot_check,
 };
 use lockkeeper_fleet::quorum::EtcdLeadershipHandover;
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
@@ -217,7 +216,9 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerPr
         if job.is_rollback() {
             let preview =
                 rollback::fetch_rollback_preview(&context.bus, None, (plan, None)).await?;
-            return Ok(rollback::find_rollback_refusal(&preview, plan).map(|why| why.to_string()));
+            return Ok(
+                rollback::find_rollback_refusal(&preview, plan).map(|why| Refusal::other(&why))
+            );
         }
         let executor = context.executor_proxy().await?;
         let refusal = query_plan_or_reboot_refusal(&executor, plan).await?;
@@ -226,19 +227,17 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerPr
         }
         Ok(refusal)
     };
-    let yes = |why| Evidence::Yes { reasons: vec![why] };
     let (kind, evidence) = match query.await {
         Ok(None) => (kind, Evidence::No),
-        // The plan stays staged, so that it can start as soon as the configuration is fixed.
-        Ok(Some(why)) if config_test::is_config_test_refusal(&why) => {
-            let evidence = match context.config_test_scope {
-                ConfigTestScope::Exempt => Evidence::No,
-                ConfigTestScope::Plan | ConfigTestScope::Reboot => yes(why),
-            };
-            (CycleBlockerKind::ConfigTest, evidence)
+        Ok(Some(Refusal { kind: Some(CycleBlockerKind::ConfigTest), .. }))
+            if context.config_test_scope == ConfigTestScope::Exempt =>
+        {
+            (CycleBlockerKind::ConfigTest, Evidence::No)
         }
-        Ok(Some(why)) if boot_check::is_boot_refusal(&why) => (CycleBlockerKind::Kernel, yes(why)),
-        Ok(Some(why)) => (kind, yes(why)),
+        // With a kind of its own, the plan stays staged, and can start as soon as the cause is gone.
+        Ok(Some(refusal)) => {
+            (refusal.kind.unwrap_or(kind), Evidence::Yes { reasons: vec![refusal.reason] })
+        }
         Err(error) => (kind, Evidence::Unknown { why: format_error_chain(&error) }),
     };
     BlockerProbeResult::new(kind, evidence)
@@ -248,21 +247,25 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerPr
 async fn query_plan_or_reboot_refusal(
     executor: &ExecutorProxy<'_>,
     plan: &str,
-) -> Result<Option<String>, ExecutorCallError> {
-    quick_query(executor.find_install_or_reboot_blocker(plan)).await
+) -> Result<Option<Refusal>, ExecutorCallError> {
+    if let Some(refusal) = none_if_unknown_method(quick_query(executor.find_refusal(plan)).await)? {
+        return Ok(refusal);
+    }
+    Ok(quick_query(executor.describe_refusal(plan)).await?.map(|reason| Refusal::other(&reason)))
 }
 
 /// Returns the failing configuration tests that forbid the job's reboot, if it is to reboot.
 async fn find_config_test_refusal(
     context: &EffectContext,
     executor: &ExecutorProxy<'_>,
-) -> Result<Option<String>, ExecutorCallError> {
+) -> Result<Option<Refusal>, ExecutorCallError> {
     if context.config_test_scope != ConfigTestScope::Reboot {
         return Ok(None);
     }
-    Ok(query_plan_or_reboot_refusal(executor, "")
-        .await?
-        .filter(|why| config_test::is_config_test_refusal(why)))
+    // An executor from before an upgrade names no kind.
+    let refusal = query_plan_or_reboot_refusal(executor, "").await?;
+    Ok(refusal
+        .filter(|refusal| refusal.kind.is_none_or(|kind| kind == CycleBlockerKind::ConfigTest)))
 }
 
 /// Makes a blocker of the reasons that the executor returns for `call`. An executor from before an
@@ -416,7 +419,7 @@ pub(super) async fn run_hooks_and_reboot(
     if cause != RebootCause::FailedKernel
         && let Some(why) = find_config_test_refusal(&context, &executor).await?
     {
-        return Ok(EffectOutcome::RebootRefused(why.into()));
+        return Ok(EffectOutcome::RebootRefused(why.reason.into(), None));
     }
     if cause != RebootCause::FailedKernel && context.wait_for_commands_and_jobs().await {
         // The state machine checks the window again, and repeats this effect.
@@ -429,7 +432,7 @@ pub(super) async fn run_hooks_and_reboot(
         warn!("rebooting despite a failed hook, to leave the failed kernel: {why}");
     }
     if let Err(error) = ensure_lock_slot_held(&context).await {
-        return Ok(EffectOutcome::RebootRefused(format_error_chain(&error).into()));
+        return Ok(EffectOutcome::RebootRefused(format_error_chain(&error).into(), None));
     }
     let report = match &plan_to_install {
         None => quick_query(executor.request_reboot(&boot, cause != RebootCause::Cycle)).await?,
@@ -441,7 +444,9 @@ pub(super) async fn run_hooks_and_reboot(
     match report {
         RebootReport::NotReady { reason } => Ok(EffectOutcome::ApplyRefused(reason)),
         RebootReport::Accepted => Ok(EffectOutcome::RebootAccepted),
-        RebootReport::Refused { reason } => Ok(EffectOutcome::RebootRefused(reason.into())),
+        RebootReport::Refused(Refusal { reason, kind }) => {
+            Ok(EffectOutcome::RebootRefused(reason.into(), kind))
+        }
         RebootReport::AlreadyHappened => Err(EffectError::BootIdMismatch),
     }
 }

@@ -4,3 +4,4 @@ pub(crate) mod announce;
 pub mod confirm;
 pub(crate) mod health;
 pub(crate) mod hooks;
+pub(crate) mod refusal;

@@ -8,7 +8,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use lockkeeper_api::executor::{InstallReport, RebootReport};
+use lockkeeper_api::executor::{InstallReport, RebootReport, Refusal};
 use lockkeeper_core::{
     disturbance::{Disturbance, DisturbanceKind},
     error::format_error_chain,
@@ -138,7 +138,7 @@ pub async fn reboot_into_offline_update(
     if let SystemUpdateLinkOwner::OtherProgram { target } = update_link_owner(transaction.layout)? {
         let reason =
             format!("another program has scheduled an offline update for the next boot ({target})");
-        return Ok(RebootReport::Refused { reason });
+        return Ok(RebootReport::Refused(Refusal::other(&reason)));
     }
     if let Some(refused) = request::refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
@@ -162,7 +162,7 @@ pub async fn reboot_into_offline_update(
             tracing::warn!("the reboot for the offline update was refused: {reason}");
             set_update_link(transaction, false).await?;
             state_file::remove_state_file(&offline_update_schedule_path(transaction.layout))?;
-            Ok(RebootReport::Refused { reason })
+            Ok(RebootReport::Refused(Refusal::other(&reason)))
         }
     }
 }

@@ -4,8 +4,10 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use jiff::Timestamp;
+use lockkeeper_api::executor::Refusal;
 use lockkeeper_apt::kernel::added_kernel_releases;
 use lockkeeper_core::{
+    cycle::blocker::CycleBlockerKind,
     health::{EarlierUpdates, Evidence, HealthReport},
     packages::{
         earlier::plans_to_roll_back,
@@ -14,7 +16,6 @@ use lockkeeper_core::{
         plan::{PackageChange, Plan, PlanId},
         version::NamedVersion,
     },
-    reboot::kernel_trial::boot_check,
 };
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use lockkeeper_packages::{
@@ -102,7 +103,7 @@ pub(crate) async fn mark_if_reboot_is_pending(
 /// Kernels have a check of their own.
 pub(crate) async fn find_reboot_refusal(
     context: &ExecutorContext,
-) -> Result<Option<String>, WorkloadError> {
+) -> Result<Option<Refusal>, WorkloadError> {
     let layout = &context.layout;
     let (plans, quarantine) = (
         plans_installed_in(layout, &context.systemd.current_boot_id().await?.0)?,
@@ -119,7 +120,11 @@ pub(crate) async fn find_reboot_refusal(
                 .get(&package.name_arch_key())
                 == Some(&package.to)
         {
-            return Ok(Some(boot_check::describe_quarantined_update(&why.text)));
+            let reason = format!(
+                "a reboot would start an installed update that has failed: {}; reboots wait until that is lifted or a newer version arrives",
+                why.text
+            );
+            return Ok(Some(Refusal::new(CycleBlockerKind::Quarantined, reason)));
         }
     }
     Ok(None)

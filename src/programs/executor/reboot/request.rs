@@ -1,10 +1,11 @@
 //! The `Reboot` method: requests a reboot from logind, at most once per boot and only if nothing
 //! blocks it.
 
-use lockkeeper_api::executor::RebootReport;
+use lockkeeper_api::executor::{RebootReport, Refusal};
 use lockkeeper_boot::kexec::kexec_replaces_all_reboots;
 use lockkeeper_core::{
-    cycle::config_test::describe_config_test_refusal, error::format_error_chain,
+    cycle::{blocker::CycleBlockerKind, config_test::describe_config_test_refusal},
+    error::format_error_chain,
     reboot::reboot_kind::RebootKind,
 };
 use lockkeeper_images::image_plan;
@@ -33,18 +34,18 @@ pub async fn reboot_if_boot_id_is_current(
     let blocker = image_plan::trial_blocking_reboot(&context.layout);
     if let Some(reason) = blocker.map_err(WorkloadError::Slots)? {
         warn!("refusing to reboot: {reason}");
-        return Ok(RebootReport::Refused { reason: reason.to_string() });
+        return Ok(RebootReport::Refused(Refusal::other(&reason)));
     }
     if let Some(refused) = refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
     }
     let refusal = match earlier::find_reboot_refusal(context).await? {
-        None => kernel_trial::prepare_reboot(context).await?,
+        None => kernel_trial::prepare_reboot(context).await?.map(kernel_refusal),
         found => found,
     };
-    if let Some(reason) = refusal {
-        warn!("refusing to reboot: {reason}");
-        return Ok(RebootReport::Refused { reason });
+    if let Some(refusal) = refusal {
+        warn!("refusing to reboot: {}", refusal.reason);
+        return Ok(RebootReport::Refused(refusal));
     }
     kernel_trial::intended::remember(&context.layout, evidence::reboot_evidence(&context.layout))
         .await?;
@@ -56,7 +57,7 @@ pub async fn reboot_if_boot_id_is_current(
         }
         LogindRebootResponse::Refused(reason) => {
             warn!("the reboot was refused: {reason}");
-            RebootReport::Refused { reason }
+            RebootReport::Refused(Refusal::other(&reason))
         }
     })
 }
@@ -65,20 +66,26 @@ pub async fn reboot_if_boot_id_is_current(
 /// service would not start again. [`reboot_if_boot_id_is_current`] does not enforce the last, because only the agent knows whether it is rolling back.
 pub(crate) async fn find_reboot_refusal(
     context: &ExecutorContext,
-) -> Result<Option<String>, WorkloadError> {
+) -> Result<Option<Refusal>, WorkloadError> {
     if let Some(why) =
         image_plan::trial_blocking_reboot(&context.layout).map_err(WorkloadError::Slots)?
     {
-        return Ok(Some(why.to_string()));
+        return Ok(Some(Refusal::new(CycleBlockerKind::Trial, why.to_string())));
     }
     let failures = config_test::failing_config_tests(context).await;
     // The tests say nothing about the system that a rollback returns to.
     if failures.is_empty() || evidence::next_boot_switches_root(&context.layout).await {
         return Ok(kernel_trial::find_boot_refusal(context)
             .await?
+            .map(kernel_refusal)
             .or(earlier::find_reboot_refusal(context).await?));
     }
-    Ok(describe_config_test_refusal(&failures))
+    Ok(describe_config_test_refusal(&failures)
+        .map(|reason| Refusal::new(CycleBlockerKind::ConfigTest, reason)))
+}
+
+fn kernel_refusal(reason: String) -> Refusal {
+    Refusal::new(CycleBlockerKind::Kernel, reason)
 }
 
 /// Returns a refusal if a package installation is running or incomplete. This was checked before
@@ -89,7 +96,7 @@ pub(crate) async fn refuse_if_packages_unfinished(
     let reason = unfinished::find_package_reboot_blocker(context).await?;
     Ok(reason.map(|reason| {
         warn!("refusing to reboot: {reason}");
-        RebootReport::Refused { reason: reason.to_string() }
+        RebootReport::Refused(Refusal::other(&reason))
     }))
 }
 

@@ -18,7 +18,7 @@ use tracing::warn;
 use super::attribution::find_files_and_owners;
 use crate::{context::ExecutorContext, error::WorkloadError};
 
-/// Well below the two minutes that the agent waits for `Against`.
+/// Well below the two minutes that the agent waits for `FindRefusal`.
 const CONFIG_TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Held while tests run, because each test has a fixed unit name.

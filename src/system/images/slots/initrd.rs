@@ -6,10 +6,11 @@ use std::{
 };
 
 use lockkeeper_boot::{
+    boot_check::module_names,
     initrd_tool::{DRACUT, InitrdTool, UPDATE_INITRAMFS},
     trial_timer::slot_arguments,
 };
-use lockkeeper_core::reboot::kernel_trial::boot_check::module_names;
+
 use lockkeeper_host::{command::HostCommand, mounts};
 
 use super::{

@@ -12,7 +12,7 @@ use crate::{
         state::{FailureCause, Job},
     },
     health::{Evidence, combine_evidence},
-    reboot::{kernel_trial::boot_check, rate_limit::already_rebooted_for},
+    reboot::rate_limit::already_rebooted_for,
 };
 
 impl StateMachine<'_> {
@@ -99,11 +99,10 @@ impl StateMachine<'_> {
             EffectOutcome::ApplyRefused(why) if requests <= 1 && job.at_boot => {
                 self.abort_and_restage(job, why);
             }
-            EffectOutcome::RebootRefused(why) if requests <= 1 => {
-                let verdict = if boot_check::is_boot_refusal(&why) {
-                    boot_check::boot_refusal_verdict(why.into())
-                } else {
-                    Verdict::new(VerdictCode::Inhibited, why)
+            EffectOutcome::RebootRefused(why, kind) if requests <= 1 => {
+                let verdict = match kind {
+                    Some(kind) => kind.blocking_verdict(why.into()),
+                    None => Verdict::new(VerdictCode::Inhibited, why),
                 };
                 self.continue_without_reboot(job, verdict);
             }
@@ -112,7 +111,7 @@ impl StateMachine<'_> {
             }
             // An earlier request may still cause a reboot. Retry slowly: attempts are limited, and
             // an inhibitor may be held for a long time.
-            EffectOutcome::RebootRefused(error) | EffectOutcome::HookFailed(error) => {
+            EffectOutcome::RebootRefused(error, _) | EffectOutcome::HookFailed(error) => {
                 self.reschedule_effect(self.policy.reboot_timeout, error.into());
             }
             EffectOutcome::ApplyRefused(error) if job.at_boot => {

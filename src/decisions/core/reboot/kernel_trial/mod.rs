@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 pub use self::obstacle::TrialObstacle;
 use crate::cycle::verdict::{Verdict, VerdictCode};
 
-pub mod boot_check;
 pub mod kernel_log;
 mod obstacle;
 #[cfg(test)]

@@ -9,14 +9,12 @@ use std::{
 };
 
 use lockkeeper_boot::{
+    boot_check::{InitrdContents, find_boot_refusal},
     boot_files::kernel_installed_at,
     boot_loader::{self, pin::KernelMenu},
     modules,
 };
-use lockkeeper_core::reboot::kernel_trial::{
-    BootFacts, TrialStage,
-    boot_check::{InitrdContents, find_boot_refusal},
-};
+use lockkeeper_core::reboot::kernel_trial::{BootFacts, TrialStage};
 use lockkeeper_host::{boot, layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 

@@ -4,14 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cycle::verdict::{Verdict, VerdictCode};
-
 /// Module names, with `_` in place of `-`.
 pub type ModuleNames = BTreeSet<String>;
-
-/// The agent recognises the executor's refusal by this text, so it must not change.
-const REFUSAL_MARKER: &str = " would not boot: ";
-const QUARANTINED_UPDATE: &str = "a reboot would start an installed update that has failed: ";
 
 /// The executor's findings about the next kernel.
 #[derive(Clone, Debug)]
@@ -93,7 +87,7 @@ pub fn find_boot_refusal(release: &str, files: &KernelFiles) -> Option<String> {
     let problems: Vec<String> = root.into_iter().chain(modules).collect();
     (!problems.is_empty()).then(|| {
         format!(
-            "kernel {release}{REFUSAL_MARKER}{}; reboots wait until that is repaired (install \
+            "kernel {release} would not boot: {}; reboots wait until that is repaired (install \
              the kernel's module packages, or run `dpkg-reconfigure linux-image-{release}` to \
              build its DKMS modules and initrd again)",
             problems.join(", and ")
@@ -105,33 +99,8 @@ pub fn find_boot_refusal(release: &str, files: &KernelFiles) -> Option<String> {
 #[must_use]
 pub fn describe_quarantined_kernel(release: &str, why: &str) -> String {
     format!(
-        "kernel {release}{REFUSAL_MARKER}{why}; reboots wait until that is lifted, the kernel is \
+        "kernel {release} would not boot: {why}; reboots wait until that is lifted, the kernel is \
          removed, or a newer one arrives"
-    )
-}
-
-/// Describes why the machine does not reboot into an installed update that has been quarantined.
-#[must_use]
-pub fn describe_quarantined_update(why: &str) -> String {
-    format!(
-        "{QUARANTINED_UPDATE}{why}; reboots wait until that is lifted or a newer version arrives"
-    )
-}
-
-/// Returns whether the executor's `reason` comes from this module.
-#[must_use]
-pub fn is_boot_refusal(reason: &str) -> bool {
-    (reason.starts_with("kernel ") && reason.contains(REFUSAL_MARKER))
-        || reason.starts_with(QUARANTINED_UPDATE)
-}
-
-/// Returns the verdict for a `reason` that [`is_boot_refusal`].
-#[must_use]
-pub fn boot_refusal_verdict(reason: String) -> Verdict {
-    let is_update = reason.starts_with(QUARANTINED_UPDATE);
-    Verdict::new(
-        if is_update { VerdictCode::Quarantined } else { VerdictCode::KernelNotReady },
-        reason,
     )
 }
 
@@ -183,7 +152,7 @@ mod tests {
             };
             match (find_boot_refusal("6.2", &files), expected) {
                 (Some(text), Some(part)) => {
-                    assert!(text.contains(part) && is_boot_refusal(&text), "{text}");
+                    assert!(text.contains(part), "{text}");
                 }
                 (refusal, _) => assert_eq!(refusal.as_deref(), expected),
             }
