@@ -24,6 +24,8 @@ pub enum DisturbanceKind {
     OutOfMemory,
     /// systemd has ended a service that was still starting, as one does that waits for its cluster.
     TimedOut,
+    /// The health check could not run, so nothing is known to have failed.
+    Unchecked,
     /// By a signal from outside.
     Killed,
     /// By power cuts, or by the end of lockkeeper's own unit.
@@ -59,6 +61,7 @@ impl fmt::Display for Disturbance {
             DisturbanceKind::IoErrors => "has I/O errors",
             DisturbanceKind::OutOfMemory => "ran out of memory",
             DisturbanceKind::TimedOut => "did not finish starting",
+            DisturbanceKind::Unchecked => "could not be checked",
             DisturbanceKind::Killed => "was killed",
             DisturbanceKind::Interrupted => "was interrupted",
             DisturbanceKind::NotStarted => "has not run",

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cycle::service::LateFailure,
-    disturbance::Disturbance,
+    disturbance::{Disturbance, DisturbanceKind},
     packages::{plan::PlanId, version::NamedVersion},
     reason::Reason,
     reboot::kernel_trial::KernelTrialStatus,
@@ -140,7 +140,25 @@ pub fn is_system_unit(name: &str) -> bool {
     !name.contains(' ')
 }
 
+/// Returns whether a workload of this name is a service of the system's manager.
+#[must_use]
+pub fn is_system_service(name: &str) -> bool {
+    name.ends_with(".service") && is_system_unit(name)
+}
+
 impl HealthReport {
+    /// Returns the report of a check that could not run. That is no health, and no evidence against a version.
+    #[must_use]
+    pub fn unchecked(error: &str) -> Self {
+        let mut report = Self::default();
+        report.add_unchecked("the machine", format!("cannot check the machine's health: {error}"));
+        report
+    }
+
+    pub fn add_unchecked(&mut self, subject: &str, why: String) {
+        self.failing.push(why.into());
+        self.details.disturbances.push(Disturbance::new(DisturbanceKind::Unchecked, subject));
+    }
     pub fn missing_units(&self) -> impl Iterator<Item = &String> {
         self.missing.iter().filter(|name| is_system_unit(name))
     }

@@ -40,6 +40,9 @@ pub struct WorkloadHealth {
     /// The names of the recorded workloads that run. Not reported for users.
     #[serde(skip)]
     pub running: BTreeSet<String>,
+    /// The users whose workloads could not be inspected, each with the error.
+    #[serde(skip)]
+    pub unchecked: Vec<(String, String)>,
 }
 
 impl WorkloadHealth {

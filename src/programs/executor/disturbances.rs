@@ -10,11 +10,17 @@ use lockkeeper_host::{
     disks::{DiskState, measure_disks},
     state_file::{self, StateFileError},
 };
-use lockkeeper_systemd::unit_failures::UnitFailure;
-use lockkeeper_workloads::container::ContainerEngine;
+use lockkeeper_systemd::{lingering::LingeringUser, unit_failures::UnitFailure};
+use lockkeeper_workloads::{
+    container::ContainerEngine,
+    rootless::{prefix_with_user, split_user_prefix},
+};
 use serde::{Deserialize, Serialize};
 
-use crate::{context::ExecutorContext, workloads::record_file};
+use crate::{
+    context::ExecutorContext,
+    workloads::{record_file, users},
+};
 
 const DISKS_SCHEMA: u32 = 1;
 const EXIT_BY_SIGKILL: i64 = 137;
@@ -71,25 +77,59 @@ pub(crate) async fn find(
         .flatten()
         .unwrap_or_default();
     let mut found = find_disk_faults(context, Some(&before.disks));
-    let units = context.systemd.unit_failures_since(since).await;
-    let starved = units
-        .out_of_memory
-        .iter()
-        .filter(|unit| unit.starts_with("lockkeeper-") || failing.contains(unit));
-    found.extend(starved.map(|unit| Disturbance::new(Kind::OutOfMemory, unit)));
-    for name in failing.iter().filter(|name| !units.out_of_memory.contains(**name)) {
-        let kind = match units.last.get(*name) {
-            Some(UnitFailure::Killed) => Some(Kind::Killed),
-            Some(UnitFailure::TimedOut) => Some(Kind::TimedOut),
-            Some(UnitFailure::NotLoadable | UnitFailure::Other) => None,
-            None => find_kill_of_container(context, name).await,
-        };
-        found.extend(kind.map(|kind| Disturbance::new(kind, name)));
+    let mut by_user: BTreeMap<Option<&str>, Vec<&str>> = [(None, Vec::new())].into();
+    for name in failing {
+        let (user, local) = split_user_prefix(name).unzip();
+        by_user.entry(user).or_default().push(local.unwrap_or(name));
+    }
+    let lingering = if by_user.len() > 1 {
+        context.systemd.lingering_users().await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    for (owner, names) in by_user {
+        let user = lingering.iter().find(|user| Some(&*user.name) == owner);
+        if user.is_some() == owner.is_some() {
+            found.extend(find_in_workloads(context, since, user, &names).await);
+        }
     }
     found
 }
 
-async fn find_kill_of_container(context: &ExecutorContext, workload: &str) -> Option<Kind> {
+/// Looks at the `failing` workloads of one `user`, or at those of the system and at lockkeeper's own units.
+async fn find_in_workloads(
+    context: &ExecutorContext,
+    since: Timestamp,
+    user: Option<&LingeringUser>,
+    failing: &[&str],
+) -> Vec<Disturbance> {
+    let units = context.systemd.unit_failures_since(since, user.map(|user| user.uid)).await;
+    let is_ours = |unit: &str| user.is_none() && unit.starts_with("lockkeeper-");
+    let starved = units
+        .out_of_memory
+        .iter()
+        .map(String::as_str)
+        .filter(|unit| is_ours(unit) || failing.contains(unit));
+    let mut found: Vec<_> = starved.map(|unit| (Kind::OutOfMemory, unit)).collect();
+    for &name in failing.iter().filter(|name| !units.out_of_memory.contains(**name)) {
+        let kind = match (units.last.get(name), user) {
+            (Some(UnitFailure::Killed), _) => Some(Kind::Killed),
+            (Some(UnitFailure::TimedOut), _) => Some(Kind::TimedOut),
+            (Some(UnitFailure::NotLoadable | UnitFailure::Other), _) => None,
+            (None, None) => find_kill_of_container(context, name).await,
+            (None, Some(user)) => users::find_kill_of_container(context, user, name).await,
+        };
+        found.extend(kind.zip(Some(name)));
+    }
+    let subject =
+        |name: &str| user.map_or(name.to_owned(), |user| prefix_with_user(&user.name, name));
+    found.into_iter().map(|(kind, name)| Disturbance::new(kind, &subject(name))).collect()
+}
+
+pub(crate) async fn find_kill_of_container(
+    context: &ExecutorContext,
+    workload: &str,
+) -> Option<Kind> {
     let (engine, name) = ContainerEngine::parse_workload_name(workload)?;
     let client = containers::connect_engine(engine, &context.systemd).await.ok()??;
     let container = client.inspect_container(name).await.ok()??;

@@ -35,6 +35,7 @@ pub struct UnitFailures {
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 struct Entry {
     message_id: String,
+    #[serde(alias = "USER_UNIT")]
     unit: String,
     unit_result: Option<String>,
     exit_code: Option<String>,
@@ -42,14 +43,19 @@ struct Entry {
 }
 
 impl Systemd {
-    /// Returns the failures of system units since `since`, in any boot.
-    pub async fn unit_failures_since(&self, since: Timestamp) -> UnitFailures {
+    /// Returns the failures since `since`, in any boot, of the system's units, or of those of the user `uid`.
+    pub async fn unit_failures_since(&self, since: Timestamp, uid: Option<u32>) -> UnitFailures {
         let messages = [OUT_OF_MEMORY_MESSAGE_ID, PROCESS_EXIT_MESSAGE_ID, UNIT_FAILED_MESSAGE_ID];
         let mut arguments = vec![
-            "--output-fields=MESSAGE_ID,UNIT,UNIT_RESULT,EXIT_CODE,EXIT_STATUS".to_owned(),
+            "--output-fields=MESSAGE_ID,UNIT,USER_UNIT,UNIT_RESULT,EXIT_CODE,EXIT_STATUS"
+                .to_owned(),
             format!("--since=@{}.{:06}", since.as_second(), since.subsec_microsecond()),
-            "_PID=1".to_owned(),
         ];
+        match uid {
+            None => arguments.push("_PID=1".to_owned()),
+            Some(uid) => arguments
+                .extend([format!("_UID={uid}"), "_SYSTEMD_USER_UNIT=init.scope".to_owned()]),
+        }
         arguments.extend(messages.map(|id| format!("MESSAGE_ID={id}")));
         parse_unit_failures(&read_journal(arguments).await)
     }

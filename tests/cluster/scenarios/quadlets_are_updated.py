@@ -98,9 +98,16 @@ def rootless_quadlet_is_updated(host: Host) -> None:
         node.script(f"systemctl unmask {QUERY_HELPER}")
         host.roll_back("notes")
         assert as_alice(LIST) == "notes 2"
-        node.script(f"systemctl mask {QUERY_HELPER}")
         host.publish("notes:1", 5)
+        node.rebootctl("resume", check=False)
+        host.apply()
+        node.script("kill -KILL " + as_alice("podman inspect --format {{.State.Pid}} notes"))
+        until("the kill is measured", lambda: "alice: notes.service was killed" in str(node.verdicts()), 120, 1, node.explain)
+        host.roll_back("notes")
+        node.script(f"systemctl mask {QUERY_HELPER}")
+        host.publish("notes:1", 6)
         assert "cannot check the containers of alice" in node.run("rebootctl", "apply", "--wait", check=False, timeout=300).stdout
+        assert '"faulted"' in json.dumps(node.state()), f"a check that could not run is evidence: {node.state()}"
     finally:
         node.script(f"systemctl unmask {QUERY_HELPER}")
         node.script("loginctl disable-linger alice; systemctl stop user@1000")

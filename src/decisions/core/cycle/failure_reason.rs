@@ -19,8 +19,9 @@ const RESERVED_LOG_HINT_BYTES: usize = 80;
 /// Puts the first `disturbances` before the `reason` for a failure.
 #[must_use]
 pub fn with_disturbances(reason: &Reason, disturbances: &[Disturbance]) -> Reason {
-    // An obstacle's own error says more.
-    let told = disturbances.iter().filter(|found| found.kind != DisturbanceKind::NotStarted);
+    // These come with an error that says more.
+    let untold = [DisturbanceKind::NotStarted, DisturbanceKind::Unchecked];
+    let told = disturbances.iter().filter(|found| !untold.contains(&found.kind));
     let first: Vec<String> = told.take(2).map(|found| format!("{found}; ")).collect();
     reason.after(first.concat())
 }

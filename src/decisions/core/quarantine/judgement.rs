@@ -18,7 +18,7 @@ pub enum Outcome {
     Blocked,
     /// They have failed on a machine that had a fault when the attempt began.
     Unsound,
-    /// They have failed with a fault that arose during the attempt: of a disk, of the memory, or a start that hung.
+    /// They have failed with a fault that arose during the attempt: of a disk, of the memory, of a start or of the check.
     Faulted,
     /// They were killed from outside, or their installation was interrupted.
     Killed,
@@ -71,12 +71,14 @@ impl Outcome {
     pub fn of_failure(disturbances: &[Disturbance]) -> Self {
         use DisturbanceKind::{
             DiskFull, Interrupted, IoErrors, Killed, NoInodes, NotStarted, OutOfMemory, ReadOnly,
-            TimedOut,
+            TimedOut, Unchecked,
         };
         let outcomes = disturbances.iter().map(|disturbance| match disturbance.kind {
             NotStarted => Self::Blocked,
             _ if disturbance.is_old => Self::Unsound,
-            DiskFull | NoInodes | ReadOnly | IoErrors | OutOfMemory | TimedOut => Self::Faulted,
+            DiskFull | NoInodes | ReadOnly | IoErrors | OutOfMemory | TimedOut | Unchecked => {
+                Self::Faulted
+            }
             Killed | Interrupted => Self::Killed,
         });
         outcomes.min().unwrap_or(Self::Failed)

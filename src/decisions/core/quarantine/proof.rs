@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     disturbance::Disturbance,
-    health::{HealthReport, is_system_unit},
+    health::{HealthReport, is_system_service},
     packages::{plan::PlanId, version::NamedVersion},
     time::BootId,
 };
@@ -58,8 +58,8 @@ impl Proof {
     pub(crate) fn of_failure(report: &HealthReport, has_rebooted: bool) -> Self {
         let (failing, restarted): (BTreeSet<String>, _) =
             (report.failing_workloads().cloned().collect(), &report.details.restarted);
-        let is_service = |name: &&String| name.ends_with(".service") && is_system_unit(name);
-        // What is behind a check, a container or the network is unknown, so all restarts are repeated.
+        let is_service = |name: &&String| is_system_service(name);
+        // The service behind a check, a container or the network is unknown, so all restarts are repeated.
         let services = if !failing.is_empty() && failing.is_subset(restarted) {
             failing
         } else if has_rebooted {

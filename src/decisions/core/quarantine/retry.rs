@@ -43,7 +43,7 @@ pub struct Retry {
     batches: Vec<Versions>,
     /// The first batch has all suspects, because none has been found guilty yet.
     is_whole: bool,
-    /// What has failed fails with the old versions too, so the attempt does not wait for it.
+    /// The failed workloads fail with the old versions too, so the attempt does not wait for it.
     is_cleared: bool,
     /// The versions that are not tried again: they have failed by themselves, or were replaced.
     settled: Versions,
@@ -70,7 +70,7 @@ pub(crate) enum Progress {
     Installed,
 }
 
-/// What is known of a failure before its rollback.
+/// The facts of a failure before its rollback.
 #[derive(Default)]
 pub(crate) struct FailedAttempt {
     pub suspects: Versions,
@@ -81,7 +81,7 @@ pub(crate) struct FailedAttempt {
     /// The suspects can be installed only together.
     pub is_indivisible: bool,
     pub disturbances: Vec<Disturbance>,
-    /// What repeats this failure.
+    /// The restarts or the reboot that repeat this failure.
     pub proof: Proof,
 }
 

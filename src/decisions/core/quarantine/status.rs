@@ -35,7 +35,7 @@ pub struct RetryOutlook {
     pub step: RetryStep,
 }
 
-/// What lets a retry go on.
+/// The step that lets a retry go on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
 pub enum RetryStep {

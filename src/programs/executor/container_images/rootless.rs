@@ -309,7 +309,7 @@ impl<'a> UserImages<'a> {
                 Ok(own) => own,
                 Err(error) => {
                     let why = format!("cannot check the containers of {}", self.explain(&error));
-                    return report.failing.push(why.into());
+                    return report.add_unchecked(&change.name, why);
                 }
             };
         let missing = sanitize_user_messages(self.user, own.missing);

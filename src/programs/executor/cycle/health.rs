@@ -30,10 +30,7 @@ pub(crate) async fn check_health(
     let kernel = or_dbus_failed_error(kernel_trial::status(&executor.context).await)?;
     let mut report = match check_workloads_and_changes(executor, plan, expected).await {
         // The kernel may be what breaks the check, and the agent has to know that it can leave it.
-        Err(Error::Failed(why)) if kernel.is_some() => HealthReport {
-            failing: vec![format!("cannot check the machine's health: {why}").into()],
-            ..HealthReport::default()
-        },
+        Err(Error::Failed(why)) if kernel.is_some() => HealthReport::unchecked(&why),
         report => report?,
     };
     heartbeat::note_starting_workloads(&executor.context, &report.awaited);
@@ -71,8 +68,8 @@ pub(crate) async fn check_health(
         report.details.restarted =
             verify::find_restarted_services(&executor.context).await.unwrap_or_default();
         let failing: BTreeSet<_> = report.missing.iter().chain(&report.details.workloads).collect();
-        report.details.disturbances =
-            disturbances::find_in_job(&executor.context, &Vec::from_iter(failing)).await;
+        let found = disturbances::find_in_job(&executor.context, &Vec::from_iter(failing)).await;
+        report.details.disturbances.extend(found);
     }
     Ok(HealthReport { kernel, ..report })
 }

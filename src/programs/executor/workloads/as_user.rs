@@ -21,7 +21,9 @@ use super::{
     user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user},
     verify,
 };
-use crate::{container_images::rootless_helper, context::ExecutorContext, error::WorkloadError};
+use crate::{
+    container_images::rootless_helper, context::ExecutorContext, disturbances, error::WorkloadError,
+};
 
 /// The maximum size of a request to the per-user helper.
 const MAX_USER_HELPER_REQUEST_BYTES: u64 = 8 << 20;
@@ -111,6 +113,9 @@ async fn handle_user_helper_request(
         UserHelperTask::Images(request) => {
             UserHelperResponse::Images(Box::pin(rootless_helper::handle(context, *request)).await?)
         }
+        UserHelperTask::FindKill { workload } => UserHelperResponse::Kill(
+            disturbances::find_kill_of_container(&context, &workload).await,
+        ),
         UserHelperTask::Foresee => UserHelperResponse::Foreseen(Box::new(
             outlook::predict_own_workloads_after_reboot(&context).await?,
         )),

@@ -7,7 +7,7 @@ use lockkeeper_api::error::Error;
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     cycle::service::ServiceReport, error::format_error_chain, glob::matches_any_glob,
-    health::is_system_unit,
+    health::is_system_service,
 };
 use lockkeeper_host::clock;
 use lockkeeper_workloads::{
@@ -94,9 +94,7 @@ async fn observe_units(
     let mut units = if watches_all { systemd.workload_services().await? } else { BTreeMap::new() };
     // At a boot, a service is inactive until its turn comes.
     let known = memory.expected.union(&memory.accepted);
-    let absent = known.filter(|name| {
-        name.ends_with(".service") && is_system_unit(name) && !units.contains_key(*name)
-    });
+    let absent = known.filter(|name| is_system_service(name) && !units.contains_key(*name));
     let mut absent = systemd.read_units(&absent.cloned().collect::<Vec<_>>()).await?;
     // The list of workloads leaves out a failed unit that need not run.
     absent.retain(|name, unit| {

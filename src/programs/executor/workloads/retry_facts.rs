@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper_core::{
-    health::is_system_unit,
+    health::is_system_service,
     quarantine::{proof::RetryFacts, retry::Versions},
 };
 use lockkeeper_host::clock;
@@ -22,11 +22,8 @@ pub(crate) async fn measure(
     names: &BTreeSet<String>,
     mut versions: Versions,
 ) -> Result<RetryFacts, WorkloadError> {
-    let services: Vec<String> = names
-        .iter()
-        .filter(|name| name.ends_with(".service") && is_system_unit(name))
-        .cloned()
-        .collect();
+    let services: Vec<String> =
+        names.iter().filter(|name| is_system_service(name)).cloned().collect();
     // As in a health check, a service counts only once it has stayed up for a while.
     let settle = context.current_verify_settings().settle;
     let time_to_settle = |unit: &SystemdUnit| {

@@ -1,6 +1,7 @@
 //! The JSON request and response that the executor exchanges with a per-user helper process
 //! (`as_user`).
 
+use lockkeeper_core::disturbance::DisturbanceKind;
 use lockkeeper_workloads::{
     cluster::ClusterManagers, outlook::RebootOutlook, record::WorkloadRecord,
     rootless::WorkloadHealth,
@@ -53,6 +54,8 @@ pub(crate) enum UserHelperTask {
     Verify { record: Box<WorkloadRecord> },
     /// Predict what a reboot would do to the user's workloads.
     Foresee,
+    /// Find out whether the container with this workload name was killed.
+    FindKill { workload: String },
     /// Take a step of an update of the user's container images.
     Images(Box<ImageRequest>),
 }
@@ -68,6 +71,8 @@ pub(crate) enum UserHelperResponse {
     Judged(WorkloadHealth),
     /// The predicted effect of a reboot on the user's workloads.
     Foreseen(Box<RebootOutlook>),
+    /// How a container was killed, if it was.
+    Kill(Option<DisturbanceKind>),
     /// The result of a step of an image update, whose type depends on the step.
     Images(serde_json::Value),
     /// The helper failed with this error message.

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use lockkeeper_config::settings::ResurrectedPolicy;
-use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
+use lockkeeper_core::{
+    disturbance::DisturbanceKind, error::format_error_chain, glob::matches_any_glob,
+};
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::{
     helper::{self, UserHelperSpec},
@@ -13,6 +15,7 @@ use lockkeeper_systemd::{
     lingering::LingeringUser,
 };
 use lockkeeper_workloads::{
+    container::ContainerEngine,
     outlook::RebootOutlook,
     record::WorkloadRecord,
     rootless::{WorkloadHealth, sanitize_user_messages, sanitize_user_text},
@@ -320,7 +323,7 @@ pub(crate) async fn verify_all_users_workloads(
     for (name, result) in record.users.keys().zip(join_all(queries).await) {
         match result {
             Ok(result) => all.merge_user(name, result),
-            Err(why) => all.failing.push(format!("cannot inspect the workloads of {name}: {why}")),
+            Err(why) => all.unchecked.push((name.clone(), why)),
         }
     }
     Ok(())
@@ -347,6 +350,25 @@ async fn verify_user_workloads(
     match run_user_helper(context, user, "verify", task, USER_WORKLOAD_INSPECT_TIMEOUT).await? {
         UserHelperResponse::Judged(result) => Ok(result),
         other => Err(describe_unexpected_helper_response(&other)),
+    }
+}
+
+/// Returns how the user's `workload` was killed, if it is a container and was.
+pub(crate) async fn find_kill_of_container(
+    context: &ExecutorContext,
+    user: &LingeringUser,
+    workload: &str,
+) -> Option<DisturbanceKind> {
+    ContainerEngine::parse_workload_name(workload)?;
+    let (task, _guard) = (
+        UserHelperTask::FindKill { workload: workload.to_owned() },
+        context.user_helper_lock.lock().await,
+    );
+    match run_user_helper(context, user, "verify", task, USER_WORKLOAD_INSPECT_TIMEOUT).await {
+        Ok(UserHelperResponse::Kill(
+            kind @ Some(DisturbanceKind::Killed | DisturbanceKind::OutOfMemory),
+        )) => kind,
+        _ => None,
     }
 }
 
@@ -452,6 +474,7 @@ fn describe_unexpected_helper_response(answer: &UserHelperResponse) -> String {
         UserHelperResponse::Judged(_) => "a verification result",
         UserHelperResponse::Foreseen(_) => "a reboot prediction",
         UserHelperResponse::Images(_) => "a result about images",
+        UserHelperResponse::Kill(_) => "a result about a kill",
         UserHelperResponse::Unable(_) => "an error",
     };
     format!("unexpected response from the user's helper process: {kind}")

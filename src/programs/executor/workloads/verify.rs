@@ -183,6 +183,9 @@ pub(crate) async fn verify_workloads_and_health_checks(
         awaited: all.awaited,
         ..HealthReport::default()
     };
+    for (user, why) in all.unchecked {
+        report.add_unchecked(&user, format!("cannot inspect the workloads of {user}: {why}"));
+    }
     append_journal_errors_to_failures(context, &mut report).await;
     report.details.workloads = workloads.unwrap_or_default();
     edited.retain(|name, _| report.details.workloads.contains(name));
@@ -254,8 +257,10 @@ pub(crate) async fn attribute_failures_to_packages(
     let lasting = violations.iter().filter(|violation| !violation.may_come_late);
     errors.extend(lasting.map(|violation| (violation.fact.name(), violation.text.clone())));
     let touched = found.map(Attribution::touched_units).unwrap_or_default();
-    let recent =
-        context.systemd.unit_failures_since(clock::wall_clock_now() - PREVIOUS_ATTEMPT_AGE).await;
+    let recent = context
+        .systemd
+        .unit_failures_since(clock::wall_clock_now() - PREVIOUS_ATTEMPT_AGE, None)
+        .await;
     let is_unloadable = |unit: &&String| {
         touched.contains(*unit) && recent.last.get(*unit) == Some(&UnitFailure::NotLoadable)
     };
@@ -364,7 +369,15 @@ pub(crate) async fn verify_recorded_workloads(
     workers.retain(|name| restarts.contains_key(name));
     let events = context.systemd.unit_journal_events(None, &workers).await;
     known.extend(workers.into_iter().filter(|name| has_last_run_succeeded(&events, name)));
-    Ok(WorkloadHealth { failing, restarts, ignored_restarts: known, awaited, missing, running })
+    Ok(WorkloadHealth {
+        failing,
+        restarts,
+        ignored_restarts: known,
+        awaited,
+        missing,
+        running,
+        unchecked: Vec::new(),
+    })
 }
 
 /// Returns how often each service and container has been restarted automatically.

@@ -197,10 +197,7 @@ impl StateMachine<'_> {
 fn into_health_report(outcome: EffectOutcome) -> Result<HealthReport, Box<EffectOutcome>> {
     match outcome {
         EffectOutcome::Verified(report) => Ok(report),
-        EffectOutcome::Failed(error) => Ok(HealthReport {
-            failing: vec![format!("cannot check the machine's health: {error}").into()],
-            ..HealthReport::default()
-        }),
+        EffectOutcome::Failed(error) => Ok(HealthReport::unchecked(&error)),
         other => Err(Box::new(other)),
     }
 }
