@@ -36,7 +36,7 @@ pub enum UnrunnableScriptReason {
     #[error("the directory cannot be read: {0}")]
     UnreadableDir(io::Error),
     /// The script's name cannot be used in a unit name.
-    #[error("its name may only contain letters, digits, \".\", \"_\" and \"-\"")]
+    #[error("its name may only contain letters, digits, \".\", \"_\", \"-\" and \"@\"")]
     InvalidName,
     /// Root must not run the file.
     #[error(transparent)]
@@ -148,9 +148,9 @@ fn is_ignored_script_name(name: &str) -> bool {
         || BACKUP_FILE_SUFFIXES.iter().any(|end| name.ends_with(end))
 }
 
-/// Returns whether a script's name can be used as part of a unit name.
+/// Returns whether a script's name can be used as part of a unit name. The configuration test of an instance has an `@`.
 fn is_valid_script_name(name: &str) -> bool {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     name.len() <= 100 && name.bytes().all(good)
 }
 

@@ -188,7 +188,8 @@ pub(crate) async fn run_script_with_stdin_fd(
     let argv: Vec<&str> =
         std::iter::once(&*program).chain(spec.arguments.iter().copied()).collect();
     let unit = OneshotSpec {
-        name: spec.unit,
+        // systemd would take the rest for the name of an instance.
+        name: &spec.unit.replace('@', "_"),
         description: spec.description,
         argv: &argv,
         environment: &environment,
