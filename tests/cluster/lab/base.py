@@ -91,6 +91,12 @@ DOCKER_HOST = """
     systemd systemd-sysv tzdata
 """
 MINIMAL = "apt dbus gpgv iproute2 libpam-systemd netbase procps systemd systemd-sysv tzdata"
+CROWDED = f"""{MINIMAL}
+    apache2 busybox-static cron curl dovecot-imapd fail2ban iptables nftables nodejs openssh-server php-fpm php-pgsql postfix
+    postgresql python3-systemd supervisor tmux ufw
+"""
+# The services that have a configuration test and are in no other base.
+DAEMONS = f"{MINIMAL} bind9 dovecot-imapd php-fpm postfix samba unbound"
 CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))
 # These are built without the archives for updates and security, so that Debian has real updates for them.
 OUTDATED = {
@@ -104,6 +110,10 @@ OUTDATED = {
     "new-versions-13": ("trixie", f"{MINIMAL} {new_versions.packages_of('new-versions-13')}"),
     "php-site": ("bookworm", f"{MINIMAL} busybox-static needrestart nginx php-fpm postgresql"),
     "nights": ("trixie", f"{MINIMAL} ca-certificates docker-cli docker-compose docker.io nginx redis-server"),
+    "crowded": ("bookworm", CROWDED),
+    "firewalls": ("bookworm", f"{MINIMAL} busybox-static firewalld iptables-persistent nftables"),
+    "daemons-12": ("bookworm", DAEMONS),
+    "daemons-13": ("trixie", DAEMONS),
     "databases": ("bookworm", f"{MINIMAL} less mariadb-server redis-server"),
 }
 for _kind, (_suite, _packages) in OUTDATED.items():

@@ -51,3 +51,40 @@ exec_test() {
     done
     exec "$program" "$@"
 }
+
+# match_start PROGRAM OPTIONS: for a test by another program than the service's. Replaces the
+# variables in $start, which must then consist of PROGRAM and options that match OPTIONS.
+match_start() {
+    words=
+    for word in $start; do
+        case $word in
+            \$*[!A-Za-z0-9_]* | ?*\$*) exit 0 ;;
+            \$*) words="$words $(printenv "${word#?}")" ;;
+            *) words="$words $word" ;;
+        esac
+    done
+    start=$words
+    printf '%s\n' "$start" | grep -Eqx " $1( +($2))* *" || exit 0
+}
+
+# option_value OPTION: prints the word after the last OPTION in $start.
+option_value() {
+    printf '%s\n' "$start" | sed -En "s/.* $1 ([^ ]+).*/\1/p"
+}
+
+# test_php_fpm VERSION: each version of PHP has a unit of its own.
+test_php_fpm() {
+    load_unit "php$1-fpm.service"
+    # Without -F and -O, each test would add a line to the service's log.
+    output=$(exec_test "/usr/sbin/php-fpm$1" '-[FOR]|--nodaemonize|(-[cy]|--fpm-config) [^ ]+' -t -F -O 2>&1) && exit 0
+    # lockkeeper quotes the last lines, so drop those that follow every error, and the times.
+    printf '%s\n' "$output" | sed -E -e 's/^\[[^]]*\] //' -e '/^ERROR: (FPM init|failed to (load|post process))/d'
+    exit 1
+}
+
+# test_postfix: `postfix check` is no test, because it creates files, and does not read master.cf.
+test_postfix() {
+    # Like every program of Postfix but postconf, postmap checks the values in main.cf.
+    /usr/sbin/postmap -q key static:value > /dev/null || exit 1
+    exec /usr/sbin/postconf -M > /dev/null
+}

@@ -1,0 +1,155 @@
+"""With the real Postfix, Dovecot, PHP-FPM, Unbound, BIND and Samba of Debian 12 and 13, each shipped configuration test passes
+and changes no file. After each mistake, it fails exactly if a restart of the service fails.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from lab.cases import run_cases
+from lab.failures import unit_state
+from lab.fleet import Lab
+from lab.node import Node
+from lab.wait import until
+
+TESTS = "/usr/lib/lockkeeper/config-tests.d"
+SAVE = "tar -C / -cf /var/tmp/saved.tar etc var/lib/unbound"
+RESTORE = "tar -C / -xf /var/tmp/saved.tar"
+
+
+@dataclass(frozen=True)
+class Daemon:
+    """`fatal`: shell commands after which it cannot start, each with a part of the test's message. `harmless`: it still starts."""
+
+    unit: str
+    fatal: dict[str, str]
+    harmless: tuple[str, ...] = ()
+
+
+def scenario(lab: Lab) -> None:
+    nodes = [lab.node(f"debian-{release}", f"daemons-{release}") for release in (12, 13)]
+    for node in nodes:
+        # BIND has port 53.
+        node.write("/etc/unbound/unbound.conf.d/port.conf", "server:\n  port: 5353\n")
+        node.write("/etc/lockkeeper/conf.d/50-lab.toml", 'check = { first = "1h", interval = "1h" }\n')
+        node.start()
+        node.wait_up(120)
+        node.script(SAVE)
+
+    def run(case: Callable[[Node], Daemon]) -> None:
+        for node in nodes:
+            try:
+                check(lab, node, case(node))
+            finally:
+                node.script(RESTORE)
+
+    run_cases(lab, [postfix, dovecot, php_fpm, unbound, bind, samba], run)
+
+
+def postfix(node: Node) -> Daemon:
+    return Daemon(
+        "postfix@-.service" if node.name == "debian-12" else "postfix.service",
+        {
+            "echo 'relayhost mail.example.com' >> /etc/postfix/main.cf": "missing '='",
+            "postconf mail_owner=nobody-here": "mail_owner",
+            "postconf inet_interfaces=192.0.2.1": "192.0.2.1",
+            "echo 'submission inet n' >> /etc/postfix/master.cf": "master.cf",
+        },
+        ("postconf smtpd_tls_cert_file=/etc/gone.pem", "echo 'no_such_parameter = 1' >> /etc/postfix/main.cf"),
+    )
+
+
+def dovecot(_: Node) -> Daemon:
+    other = "mkdir -p /etc/systemd/system/dovecot.service.d; cd /etc/systemd/system/dovecot.service.d; "
+    other += r"printf '[Service]\nExecStart=\nExecStart=/usr/sbin/dovecot -F -c /etc/other.conf\n' > lab-case.conf"
+    return Daemon(
+        "dovecot.service",
+        {
+            "rm /etc/dovecot/private/dovecot.pem": "dovecot.pem",
+            "echo 'no_such_setting = 1' >> /etc/dovecot/dovecot.conf": "no_such_setting",
+            other: "/etc/other.conf",
+        },
+    )
+
+
+def php_fpm(node: Node) -> Daemon:
+    [version] = os.listdir(node.path("/etc/php"))
+    pool = f"/etc/php/{version}/fpm/pool.d/www.conf"
+    return Daemon(
+        f"php{version}-fpm.service",
+        {f"echo 'pm.no_such = 1' >> {pool}": "pm.no_such", f"sed -i 's/^user = .*/user = gone/' {pool}": "gone"},
+        (f"echo 'extension=gone' >> /etc/php/{version}/fpm/php.ini",),
+    )
+
+
+def unbound(_: Node) -> Daemon:
+    return Daemon(
+        "unbound.service",
+        {"echo '  no-such: 1' >> /etc/unbound/unbound.conf.d/port.conf": "port.conf:3"},
+        ("rm /var/lib/unbound/root.key",),
+    )
+
+
+def bind(_: Node) -> Daemon:
+    return Daemon(
+        "named.service",
+        {
+            "echo 'include \"/etc/bind/gone.key\";' >> /etc/bind/named.conf.local": "named.conf.local",
+            "echo 'OPTIONS=\"-u bind -c /etc/bind/other.conf\"' >> /etc/default/named": "other.conf",
+        },
+        ('echo \'zone "example.com" { type master; file "/etc/bind/gone"; };\' >> /etc/bind/named.conf.local',),
+    )
+
+
+def samba(_: Node) -> Daemon:
+    add = "sed -i '/^.global.$/a {}' /etc/samba/smb.conf".format
+    return Daemon(
+        "smbd.service",
+        {add("security = nonsense"): "nonsense", "rm /etc/samba/smb.conf": "smb.conf"},
+        (add("no such parameter = 1"), add("idmap config * : backend = gone")),
+    )
+
+
+def check(lab: Lab, node: Node, daemon: Daemon) -> None:
+    unit = daemon.unit
+    assert restarts(node, unit), node.journal("-u", unit)
+    facts = {fact["name"] for fact in json.loads(node.rebootctl("workloads", "--json").stdout)["baseline"]}
+    assert f"config {unit}" in facts, f"{node.name}: no test of {unit} has passed: {sorted(facts)}"
+    until(f"the test of {unit} runs without a change of files", lambda: not changes(node, unit), 3, seen=lambda: changes(node, unit))
+    for mistake, message in [*daemon.fatal.items(), *((mistake, None) for mistake in daemon.harmless)]:
+        node.script(f"{mistake}; systemctl daemon-reload")
+        try:
+            report = failure(node, unit)
+            lab.say(f"  {node.name}: {report or f'{unit} passes after {mistake}'}")
+            assert message in report if message else not report, f"{node.name}, after {mistake}: {report or 'the test passes'}"
+            assert restarts(node, unit) == (not message), f"{node.name}, after {mistake}: the test and the restart disagree"
+        finally:
+            node.script(f"rm -f /etc/systemd/system/{unit}.d/lab-case.conf; {RESTORE}; systemctl daemon-reload")
+        assert restarts(node, unit), node.journal("-u", unit)
+
+
+def changes(node: Node, unit: str) -> set[str]:
+    """Runs the test, and returns the files that were written or removed meanwhile, perhaps by a service."""
+
+    def stamps() -> set[str]:
+        found = node.script(r"find /etc /var -path /var/log/journal -prune -o -path /var/tmp -prune -o -printf '%p %C@\n'")
+        return set(found.splitlines())
+
+    before = stamps()
+    node.run(f"{TESTS}/{unit}")
+    return before ^ stamps()
+
+
+def failure(node: Node, unit: str) -> str:
+    """What `explain` says about the unit's test; empty if that passes."""
+    node.look()
+    return "".join(verdict["text"] for verdict in node.verdicts() if verdict["code"] == "config-test-failed" and unit in verdict["text"])
+
+
+def restarts(node: Node, unit: str) -> bool:
+    """Whether the service runs after a restart. systemd skips one whose `ExecCondition=` fails."""
+    node.run("systemctl", "reset-failed", unit, check=False)
+    return node.run("systemctl", "restart", unit, check=False).returncode == 0 and unit_state(node, unit) == "active"
