@@ -191,6 +191,9 @@ finding_codes! {
     /// Updates have kept files that you had edited, and left the new defaults beside them
     /// (`.dpkg-dist`, `.ucf-dist`).
     NewDefaults = "new-defaults", Note;
+    /// An update has kept a file of ucf that you had never edited, so it
+    /// [misses its updates](upgrading.md#from-04).
+    KeptByMistake = "kept-by-mistake", Warning;
     /// This machine takes its turn even while the others of its group are
     /// [out of service](lock.md#machines-that-are-out-of-service).
     IgnoresOutages = "ignores-outages", Note;

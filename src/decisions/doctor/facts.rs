@@ -49,6 +49,8 @@ pub struct DoctorMachineFacts {
     pub volatile_root: Option<String>,
     /// The files in `/etc` in which a package has left its new default beside an edited file.
     pub new_defaults: Vec<String>,
+    /// The files that ucf has kept at an earlier default, although nobody had edited them.
+    pub kept_by_mistake: Vec<String>,
     /// The machine takes turns in a fleet without `fleet.keep_majority`.
     pub ignores_outages: bool,
     /// An encrypted volume for which the boot may wait, on a machine that reboots by itself.

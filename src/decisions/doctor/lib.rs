@@ -88,6 +88,7 @@ mod testing {
             volatile_root: None,
             passphrase: None,
             new_defaults: Vec::new(),
+            kept_by_mistake: Vec::new(),
             ignores_outages: false,
             credential_denied: None,
             unusable_files: Vec::new(),

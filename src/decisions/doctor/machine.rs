@@ -4,7 +4,7 @@
 use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::{
     cycle::failure_reason,
-    text::{abbreviated_list, sanitize_to_one_line},
+    text::{abbreviated_list, sanitize_to_one_line, shell_quote},
 };
 
 use super::{
@@ -25,6 +25,7 @@ pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<Doctor
         volatile_root_finding(machine),
         passphrase_finding(machine),
         new_defaults_finding(machine),
+        kept_by_mistake_finding(machine),
         kernel_origin_excluded_finding(machine),
     ];
     let findings: Vec<DoctorFinding> = [
@@ -179,12 +180,44 @@ fn ignored_outages_finding() -> DoctorFinding {
 }
 
 fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
-    let files = abbreviated_list(machine.new_defaults.iter().map(String::as_str), 8);
+    let is_mistake = |file: &&String| {
+        file.strip_suffix(".ucf-dist")
+            .is_some_and(|kept| machine.kept_by_mistake.iter().any(|other| other == kept))
+    };
+    let files: Vec<&str> =
+        machine.new_defaults.iter().filter(|file| !is_mistake(file)).map(String::as_str).collect();
+    let doubt = if files.iter().any(|file| file.ends_with(".ucf-dist")) {
+        ". lockkeeper 0.4 has also kept unedited files of ucf: if you have not edited one, copy its .ucf-dist over it"
+    } else {
+        ""
+    };
     let text = format!(
-        "updates have kept edited files, and left the new defaults beside them: {}; merge what you need, and delete these",
-        sanitize_to_one_line(&files)
+        "updates have kept your files, and left the new defaults beside them: {}; merge what you need, and delete these{doubt}",
+        sanitize_to_one_line(&abbreviated_list(files.iter().copied(), 8))
     );
     (!files.is_empty()).then(|| finding(FindingCode::NewDefaults, text))
+}
+
+fn kept_by_mistake_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let files = sanitize_to_one_line(&abbreviated_list(
+        machine.kept_by_mistake.iter().map(String::as_str),
+        8,
+    ));
+    let text = format!(
+        "these files were never edited, but an update has kept them, and now they miss all updates: {files}; take the new defaults, and restart their services"
+    );
+    // Unlike mv, cp keeps the owner and the mode.
+    let mend = |file: &String| {
+        format!(
+            "cp {new} {} && rm {new}",
+            shell_quote(file),
+            new = shell_quote(&format!("{file}.ucf-dist"))
+        )
+    };
+    (!files.is_empty()).then(|| {
+        finding(FindingCode::KeptByMistake, text)
+            .with_commands(machine.kept_by_mistake.iter().map(mend))
+    })
 }
 
 fn unusable_file_finding(sentence: &String) -> DoctorFinding {

@@ -68,6 +68,7 @@ mod statoverride;
 pub(crate) mod status;
 mod stopped_services;
 pub mod transaction;
+pub mod ucf;
 mod unused;
 pub(crate) mod uris;
 

@@ -80,6 +80,7 @@ fn cluster_with_alarm(kind: &str) -> EtcdCluster {
 pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
     DoctorMachineFacts {
         new_defaults: Vec::new(),
+        kept_by_mistake: Vec::new(),
         ignores_outages: false,
         passphrase: None,
         mode: Ok(UpdateStrategyKind::Fleet),

@@ -164,6 +164,7 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
     let (status, clock, outlook) = query_agent_clock_and_outlook().await;
     let status_and_settings = status.as_ref().ok().zip(settings.as_ref().ok());
     let on_etcd = settings.as_ref().ok().filter(|settings| settings.strategy == Strategy::EtcdLock);
+    let new_defaults = find_new_defaults(&root.join("etc"));
     let machine = DoctorMachineFacts {
         credential_denied: on_etcd.and_then(unreadable_credential_file),
         unusable_files: unusable_files.unwrap_or_default(),
@@ -186,7 +187,8 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
                         && settings.reboot.when != RebootTimes::Manual
                 })
             }),
-        new_defaults: find_new_defaults(&root.join("etc")),
+        kept_by_mistake: find_kept_by_mistake(root, &new_defaults),
+        new_defaults,
         ignores_outages: settings
             .as_ref()
             .is_ok_and(|settings| settings.is_in_fleet() && !settings.fleet.keep_majority),
@@ -227,6 +229,15 @@ fn find_new_defaults(dir: &Path) -> Vec<String> {
     }
     found.sort();
     found
+}
+
+fn find_kept_by_mistake(root: &Path, new_defaults: &[String]) -> Vec<String> {
+    let kept = new_defaults
+        .iter()
+        .filter_map(|file| Path::new(file.strip_suffix(".ucf-dist")?).strip_prefix(root).ok());
+    kept.map(|path| format!("/{}", path.display()))
+        .filter(|path| lockkeeper_apt::ucf::is_kept_by_mistake(root, path))
+        .collect()
 }
 
 /// Returns the problems with configured files that the agent cannot use. Only root can test that,
