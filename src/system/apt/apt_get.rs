@@ -123,6 +123,7 @@ pub(crate) fn with_install_options(command: HostCommand) -> HostCommand {
         command,
         &[
             ("Dpkg::Use-Pty", "0".to_owned()),
+            // Without this, a newer ucf takes confold for an order to keep unedited files too.
             ("Dpkg::Options::", "--force-confdef".to_owned()),
             ("Dpkg::Options::", "--force-confold".to_owned()),
             ("DPkg::Lock::Timeout", DPKG_LOCK_TIMEOUT_SECS.to_string()),

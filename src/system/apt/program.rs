@@ -14,8 +14,7 @@ pub fn noninteractive_command(layout: &SystemPathLayout, name: &str) -> HostComm
         .env("DEBIAN_PRIORITY", "critical")
         .env("NEEDRESTART_SUSPEND", "1")
         .env("APT_LISTCHANGES_FRONTEND", "none")
-        .env("APT_LISTBUGS_FRONTEND", "none")
-        .env("UCF_FORCE_CONFFOLD", "1");
+        .env("APT_LISTBUGS_FRONTEND", "none");
     let command = match layout.apt_config() {
         Some(file) => command.env("APT_CONFIG", file),
         None => command,
