@@ -146,9 +146,8 @@ pub async fn inspect_initrd(initrd: &Path) -> InitrdContents {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use crate::boot_check::find_boot_refusal;
-
     use super::*;
+    use crate::boot_check::find_boot_refusal;
 
     /// Returns the refusal for a new kernel with these index files. The old one drives a network card
     /// with `ena`, and has NVIDIA's modules loaded.

@@ -4,10 +4,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::{
-    executor::Refusal,
-    executor::{InstallReport, RebootReport},
-};
+use lockkeeper_api::executor::{InstallReport, RebootReport, Refusal};
 use lockkeeper_boot::kexec;
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{

@@ -10,7 +10,6 @@ use lockkeeper_boot::{
     initrd_tool::{DRACUT, InitrdTool, UPDATE_INITRAMFS},
     trial_timer::slot_arguments,
 };
-
 use lockkeeper_host::{command::HostCommand, mounts};
 
 use super::{
