@@ -202,11 +202,14 @@ pub struct RollbackReply {
     /// A shell glob that matches the rollback's log files.
     #[serde(default)]
     pub log: Option<String>,
+    /// The packages that only go forward and have stayed, with those that they need.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub staying: BTreeSet<String>,
 }
 
 impl From<RollbackReport> for RollbackReply {
     fn from(report: RollbackReport) -> Self {
-        Self { report, notes: Vec::new(), log: None }
+        Self { report, notes: Vec::new(), log: None, staying: BTreeSet::new() }
     }
 }
 

@@ -21,8 +21,7 @@ pub struct RollbackPreview {
     pub until: Option<Timestamp>,
     /// The packages that would be downgraded, removed or installed again.
     pub packages: Vec<RollbackPackageChange>,
-    /// Packages that the update added and the rollback keeps, because the running kernel needs
-    /// them.
+    /// Packages that the rollback keeps, because the running kernel needs them or they only go forward.
     pub staying: Vec<String>,
     /// The packages whose rollback will probably require a reboot.
     pub reboot_expected: Vec<String>,

@@ -44,7 +44,7 @@ pub struct UpdateLogEntry {
     pub rebooted: bool,
     pub out_of_service_secs: Option<u64>,
     pub outcome: LoggedOutcome,
-    /// Why the cycle failed; empty if it did not.
+    /// Why the cycle failed, and what its rollback has left. Empty otherwise.
     pub reason: Reason,
     /// When a later cycle rolled this update back. [`Rollbacks`] sets it when the log is read.
     #[serde(default, skip_serializing_if = "Option::is_none")]

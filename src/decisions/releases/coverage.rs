@@ -1,12 +1,13 @@
 //! Compares a node's packages and its plan with a release. A node installs a release only if the plan
 //! covers all of it, because nobody has tested a part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     packages::{
         deb_version::compare_deb_versions,
+        forward_only::only_goes_forward,
         kept_back::{KeepBackCode, KeptBackPackage},
         plan::Plan,
     },
@@ -28,6 +29,8 @@ pub struct ReleaseCoverage {
     pub missing: Vec<String>,
     /// How many packages would be newer than in the release.
     pub newer: usize,
+    /// Their names, if they all only go forward, as after a recall.
+    pub staying: BTreeSet<String>,
     /// Why the release cannot be installed, and which updates no release brings.
     pub concerns: Vec<Verdict>,
 }
@@ -59,7 +62,9 @@ impl AllowedPackages {
             .into_iter()
             .map(|mismatch| (mismatch, find_kept(&mismatch)))
             .partition(|(mismatch, _)| {
-                is_newer(mismatch) && self.direction() == ReleaseDirection::Forward
+                is_newer(mismatch)
+                    && (self.direction() == ReleaseDirection::Forward
+                        || only_goes_forward(&mismatch.wanted.name))
             });
         let count = missing.len();
         missing.retain(|(mismatch, kept)| !kept.is_some_and(|kept| is_by_own_rule(mismatch, kept)));
@@ -87,7 +92,12 @@ impl AllowedPackages {
             Verdict::new(VerdictCode::ReleaseIncomplete, text)
         });
         let concerns = incomplete.into_iter().chain(unlisted).collect();
-        ReleaseCoverage { missing, newer: newer.len(), concerns }
+        let mut staying: BTreeSet<String> =
+            newer.iter().map(|(mismatch, _)| mismatch.wanted.name.clone()).collect();
+        if !staying.iter().all(|name| only_goes_forward(name)) {
+            staying.clear();
+        }
+        ReleaseCoverage { missing, newer: newer.len(), staying, concerns }
     }
 
     fn describe_missing(

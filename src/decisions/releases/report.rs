@@ -1,8 +1,11 @@
 //! The result of a node's channel check, and its verdicts.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
+    packages::forward_only::describe_staying,
     text::counted_with_verb,
 };
 use semver::Version;
@@ -33,6 +36,9 @@ pub struct ChannelCheckReport {
     /// How many installed packages are newer than in the release.
     #[serde(default)]
     pub newer: usize,
+    /// Their names, if they all only go forward, as after a recall.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub staying: BTreeSet<String>,
     /// Further verdicts about the channel and the release, the most urgent first.
     #[serde(default)]
     pub concerns: Vec<Verdict>,
@@ -65,6 +71,10 @@ impl ChannelCheckReport {
         }
         let release = match (&self.current, &self.target) {
             (None, None) => format!("no release of {channel} runs here yet"),
+            (Some(current), None) if !self.staying.is_empty() => format!(
+                "release {current} of {channel} runs here, but {}",
+                describe_staying(&self.staying)
+            ),
             (Some(current), None) if self.newer > 0 => format!(
                 "release {current} of {channel} runs here, but {} newer than in it",
                 counted_with_verb(self.newer, "package", ("is", "are"))

@@ -2,7 +2,7 @@
 //! documents in which the fleet sees both. No decision depends on it, so errors are only logged.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -10,7 +10,9 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{gate, state::State},
     error::format_error_chain,
-    packages::{kept_back::KeptBackPackage, old_code::OldCode, plan::Plan},
+    packages::{
+        forward_only::describe_staying, kept_back::KeptBackPackage, old_code::OldCode, plan::Plan,
+    },
 };
 use lockkeeper_fleet::{
     cycle_recorder::{CycleRecorder, reverse_packages},
@@ -28,13 +30,15 @@ use super::update_log::UpdateLogFiles;
 
 const HISTORY_SCHEMA: u32 = 1;
 
-/// A finding of a check or of a staging.
+/// A finding of a check, a staging or a rollback.
 #[derive(Debug)]
 pub(super) enum PackageNews {
     /// The installed versions by `name:arch`, or `None` if they cannot be listed.
     Installed(Option<BTreeMap<String, String>>),
     Available(Option<Plan>, Vec<KeptBackPackage>),
     Cves(Plan, CvesByPackage),
+    /// The packages that the cycle's rollback has left.
+    Staying(BTreeSet<String>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -45,6 +49,8 @@ struct StoredHistory {
     log_since: Timestamp,
     pending: PendingUpdates,
     cycle: CycleRecorder,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    staying: BTreeSet<String>,
     documents: DocumentRefs,
 }
 
@@ -98,6 +104,7 @@ impl UpdateHistory {
                 PackageNews::Available(plan, kept_back) => {
                     history.stored.pending.record_check(plan.as_ref(), &kept_back, now);
                 }
+                PackageNews::Staying(names) => return history.stored.staying = names,
                 PackageNews::Cves(plan, cves) => history.stored.pending.record_cves(&plan, &cves),
             }
             history.publish_pending();
@@ -133,6 +140,14 @@ impl UpdateHistory {
             };
             entry.packages =
                 self.log.read().flatten().find(is_update).map(reverse_packages).unwrap_or_default();
+        }
+        if entry.ended.is_some() && !self.stored.staying.is_empty() {
+            let staying = std::mem::take(&mut self.stored.staying);
+            let is_reversed = entry.kind == CycleKind::Rollback || is_late;
+            entry.packages.retain(|package| !(is_reversed && staying.contains(&package.name)));
+            let separator = if entry.reason.is_empty() { "" } else { "; " };
+            entry.reason =
+                entry.reason.clone().and(format!("{separator}{}", describe_staying(&staying)));
         }
         if let Err(error) = self.log.write(&entry) {
             warn!("cannot write the update log: {}", format_error_chain(&error));

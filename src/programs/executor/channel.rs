@@ -330,6 +330,7 @@ impl ChannelOffer {
         if let Some(source) = &mut self.source {
             source.complete = coverage.missing.is_empty();
             (self.report.unavailable, self.report.newer) = (coverage.missing, coverage.newer);
+            self.report.staying = coverage.staying;
             self.report.concerns.splice(0..0, coverage.concerns);
         }
     }

@@ -69,8 +69,7 @@ pub fn format_rollback_preview(preview: &RollbackPreview) -> String {
     };
     if !preview.staying.is_empty() {
         let names = preview.staying.join(", ");
-        let _ =
-            writeln!(text, "the running kernel stays installed, and may be booted again: {names}");
+        let _ = writeln!(text, "these stay, for the running kernel or the boot loader: {names}");
     }
     for (heading, paths) in [
         ("the update's own changes to these files are undone", &preview.files),

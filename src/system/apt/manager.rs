@@ -196,7 +196,8 @@ impl PackageManager for Apt<'_> {
         expected: ExpectedPlanState,
     ) -> PackageFuture<'a, Vec<String>> {
         let installed = installed::query_dpkg_packages(self.layout);
-        async move { Ok(installed::find_plan_package_problems(plan, &installed.await?, expected)) }
+        let plan = rollback::booted::without_staying(self.layout, plan);
+        async move { Ok(installed::find_plan_package_problems(&plan, &installed.await?, expected)) }
             .boxed()
     }
 

@@ -4,6 +4,7 @@ use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::{
     change::Change,
     packages::{
+        forward_only::{is_grub, is_shim},
         kept_back::{KeepBackCode, KeepBackReason},
         named::NamedPackages,
         plan::Plan,
@@ -50,8 +51,11 @@ pub(super) async fn keep_only_named(
     let Some(whole) = &found.plan else {
         return Ok(ResolvedUpdates { named: Some(matched), ..found });
     };
+    // A new shim may refuse to start the installed GRUB.
+    let has_shim =
+        planned().any(|package| is_shim(&package.name) && wanted.contains(&package.name));
     let specs: Vec<String> = planned()
-        .filter(|package| wanted.contains(&package.name))
+        .filter(|package| wanted.contains(&package.name) || (has_shim && is_grub(&package.name)))
         .map(name_arch_version_spec)
         .collect();
     let mut plan = None;

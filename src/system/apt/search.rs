@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
     deb_version,
+    forward_only::{is_grub, is_shim, only_goes_forward},
     kept_back::{KeepBackCode, KeepBackReason},
     kernel_name::KernelPart,
     plan::PackageChange,
@@ -125,6 +126,9 @@ impl<'a> UpgradeSearch<'a> {
                 continue;
             }
             let mut refused = find_versions_rejected_by_rules(self).await?;
+            if refused.is_empty() {
+                refused = self.find_shim_without_grub();
+            }
             let planned: Vec<&str> =
                 self.proposal.installs.iter().map(|install| &*install.name).collect();
             let is_obsolete =
@@ -164,6 +168,25 @@ impl<'a> UpgradeSearch<'a> {
             self.simulate_again().await?;
         }
         Err(not_converging_error())
+    }
+
+    /// A new shim may refuse to start the installed GRUB, and does not say so in its dependencies. So it waits while
+    /// lockkeeper keeps a newer GRUB back. A channel's publisher has chosen the pair.
+    fn find_shim_without_grub(&self) -> Vec<(SimulatedInstall, KeepBackReason)> {
+        let is_planned =
+            |name: &str| self.proposal.installs.iter().any(|install| install.name == name);
+        let grub = self.refused.iter().find(|((name, ..), why)| {
+            is_grub(name)
+                && !is_planned(name)
+                && ![KeepBackCode::Release, KeepBackCode::Downgrade].contains(&why.code)
+        });
+        let Some(((grub, ..), _)) = grub else { return Vec::new() };
+        let why = KeepBackReason::new(
+            KeepBackCode::Needs,
+            format!("it waits for {grub}, because it may not boot the older one"),
+        );
+        let shims = self.proposal.installs.iter().filter(|install| is_shim(&install.name));
+        shims.map(|install| (install.clone(), why.clone())).collect()
     }
 
     /// Hides other builds of installed versions, such as another CPU variant, and returns whether
@@ -259,7 +282,15 @@ async fn find_versions_rejected_by_rules(
         };
         let allows_downgrades =
             rules.release.as_ref().is_some_and(AllowedPackages::requires_downgrade);
-        let older = || older().filter(|_| !allows_downgrades);
+        let older = || match older()? {
+            why if !allows_downgrades => Some(why),
+            why => (install.is_downgrade() && only_goes_forward(&install.name)).then(|| {
+                KeepBackReason::new(
+                    why.code,
+                    "it stays, because the machine may no longer boot with an older version",
+                )
+            }),
+        };
         // A package that is pinned to a source must not move to another source during an outage.
         let reserved = || {
             let preferred = search.policy_with_stale.candidate(&install.name, &install.arch)?;

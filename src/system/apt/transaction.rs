@@ -24,6 +24,7 @@ use super::{
     log_errors, recompressed,
     repair::{self, DpkgState},
     repository::{self, LocalRepository},
+    rollback,
     simulation::Simulation,
     space, stage,
     stopped_services::Services,
@@ -90,6 +91,7 @@ pub async fn prepare_installation(
         saved => saved?,
     }
     log_duration(&log, "saved the state before the update", started);
+    rollback::booted::note_installation(layout, &plan)?;
     let before = repair::read_dpkg_state(layout).await?;
     Ok(Ok(PreparedInstallation { plan, before, log, _lock: lock, _watcher: watcher }))
 }

@@ -1,7 +1,12 @@
 //! The reasons why an installation or a rollback is refused, with the messages that administrators
 //! see.
 
-use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
+use std::collections::BTreeSet;
+
+use lockkeeper_core::{
+    error::format_error_chain,
+    packages::{forward_only::describe_staying, plan::PlanId},
+};
 
 use crate::{PackageError, locks::LockHolder};
 
@@ -50,6 +55,8 @@ pub enum TransactionRefusal {
     SavedUnusable(Box<PackageError>),
     #[error("{}", missing.join("; "))]
     NoneSaved { missing: Vec<String> },
+    #[error("nothing is left to roll back: {}", describe_staying(.0))]
+    OnlyForward(BTreeSet<String>),
     #[error("not every package could be saved: {}", missing.join("; "))]
     PartlySaved { missing: Vec<String> },
     #[error("packages have changed since the update: {}", .0.join("; "))]

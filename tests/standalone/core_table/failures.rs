@@ -320,6 +320,7 @@ fn rollback_notes_are_shown_for_a_week() {
 #[test]
 fn rollback_response_is_compatible_between_old_and_new_versions() {
     let new = RollbackReply {
+        staying: [].into(),
         report: RollbackReport::Undone,
         notes: vec!["a stays".to_owned()],
         log: None,

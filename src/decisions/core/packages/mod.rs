@@ -3,6 +3,7 @@
 
 pub mod deb_version;
 pub mod earlier;
+pub mod forward_only;
 pub mod kept_back;
 pub mod kernel_name;
 pub mod named;

@@ -17,8 +17,11 @@ use super::{
     context::{EffectContext, EffectResult},
     disruption::postpone_if_workloads_starting,
 };
-use crate::executor_calls::{
-    ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
+use crate::{
+    executor_calls::{
+        ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
+    },
+    history::PackageNews,
 };
 
 /// The most bytes of a rollback's notes that `rebootctl explain` shows.
@@ -89,8 +92,9 @@ pub(super) async fn roll_back_update_plan(
             .run_with_progress(&executor, &plan, executor.roll_back_failed_plan(plan.as_str()))
             .await
     };
-    let RollbackReply { report, notes, log } =
+    let RollbackReply { report, notes, log, staying } =
         parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?;
+    context.send_package_news(PackageNews::Staying(staying));
     let notes = (!notes.is_empty()).then(|| {
         let notes = failure_reason::join_sentences_within_limit(&notes, MAX_ROLLBACK_NOTES_BYTES);
         log.iter().fold(Reason::from("an update was rolled back: ").and(notes), Reason::with_log)

@@ -159,6 +159,7 @@ impl Updater for ContainerImages {
         let note =
             |name| format!("{name} keeps its new image, because its containers have not failed");
         Ok(RollbackReply {
+            staying: [].into(),
             notes: started
                 .iter()
                 .flat_map(|update| update.staying.iter().map(note).chain(shared_tag_notes(update)))

@@ -7,8 +7,18 @@ use lockkeeper_api::{
     executor::{RollbackReply, RollbackReport},
     rollback::RollbackPreview,
 };
-use lockkeeper_apt::{exact, rollback::service_data};
-use lockkeeper_core::{change::Change, error::format_error_chain, packages::plan::PlanId};
+use lockkeeper_apt::{
+    exact,
+    rollback::{booted, service_data},
+};
+use lockkeeper_core::{
+    change::Change,
+    error::format_error_chain,
+    packages::{
+        forward_only::{describe_staying, only_goes_forward},
+        plan::PlanId,
+    },
+};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, TransactionRefusal, data_steps,
@@ -110,6 +120,12 @@ async fn roll_back_with_earlier_plans(
         if report != RollbackReport::Undone {
             break;
         }
+        // Its refusal would make the whole rollback count as failed.
+        if plans::load_stored_plan(layout, id)
+            .is_ok_and(|plan| plan.packages.iter().all(|package| only_goes_forward(&package.name)))
+        {
+            continue;
+        }
         report = match roll_back_and_reset_units(
             context,
             &PackageTransactionUnit { id, ..*transaction },
@@ -170,9 +186,13 @@ pub(crate) fn do_post_rollback_bookkeeping(
         ));
     }
     notes.extend(kernel_trial::describe_kernel_that_stays(&context.layout, id));
-    notes.extend(plans::rollback_notes(&context.layout, id));
-    for earlier in earlier::blamed_plans(context, id).unwrap_or_default() {
-        notes.extend(plans::rollback_notes(&context.layout, &earlier));
+    let mut staying = BTreeSet::new();
+    for id in std::iter::once(id).chain(&earlier::blamed_plans(context, id).unwrap_or_default()) {
+        notes.extend(plans::rollback_notes(&context.layout, id));
+        staying.extend(booted::staying_packages(&context.layout, id));
+    }
+    if !staying.is_empty() {
+        notes.insert(0, describe_staying(&staying));
     }
     // Log the notes too, because the systemd journal outlives the plan's directory.
     for note in &notes {
@@ -181,6 +201,7 @@ pub(crate) fn do_post_rollback_bookkeeping(
     RollbackReply {
         report,
         notes,
+        staying,
         log: plans::transaction_log_glob(&context.layout, id, TransactionDirection::Rollback),
     }
 }

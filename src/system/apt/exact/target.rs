@@ -29,11 +29,13 @@ pub(crate) struct PackagesKeptAtNewVersion {
     /// Packages whose previous version could not be saved, and packages that dependencies tie to
     /// them.
     pub unsaved: BTreeSet<String>,
+    /// Packages that only go forward and have been booted, and packages that dependencies tie to them.
+    pub booted: BTreeSet<String>,
 }
 
 impl PackagesKeptAtNewVersion {
     pub fn contains(&self, name: &str) -> bool {
-        self.kernel.contains(name) || self.unsaved.contains(name)
+        self.kernel.contains(name) || self.unsaved.contains(name) || self.booted.contains(name)
     }
 }
 

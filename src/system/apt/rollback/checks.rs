@@ -124,8 +124,9 @@ pub(super) async fn find_differences_after_rollback(
         differences
             .push(format!("not rolled back: {} (cannot roll back to {missing})", names.join(", ")));
     }
+    let staying = unsaved | &ready.retained.booted;
     let pairs = ready.plan.packages.iter().zip(&ready.rollback_plan.packages);
-    for (package, earlier) in pairs.filter(|(package, _)| !unsaved.contains(&package.name)) {
+    for (package, earlier) in pairs.filter(|(package, _)| !staying.contains(&package.name)) {
         let Some(now) = installed::find_dpkg_entry_for_change(&installed, package) else {
             differences.extend(
                 package.from.as_ref().map(|_| format!("{} is no longer installed", package.name)),
@@ -143,7 +144,7 @@ pub(super) async fn find_differences_after_rollback(
             _ => differences.extend(describe_unrestored_package(now, package.from.as_deref())),
         }
     }
-    for removal in ready.plan.removes.iter().filter(|removal| !unsaved.contains(&removal.name)) {
+    for removal in ready.plan.removes.iter().filter(|removal| !staying.contains(&removal.name)) {
         match installed::find_unremoved(&installed, removal) {
             None => differences.push(format!("{} is no longer installed", removal.name)),
             Some(now) => {

@@ -4,6 +4,7 @@
 //! increasing force. The plan's versions are never configured meanwhile: a script that has not run
 //! yet must not convert data for a version that is about to be removed.
 
+pub mod booted;
 mod checks;
 mod data_directory;
 mod data_users;
@@ -18,10 +19,6 @@ mod unsaved;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use self::{files::FileRestorer, service_data::ServiceData};
-pub use self::{
-    foresight::foresee_rollback_refusal, prepared::PreparedRollback, preview::preview_rollback,
-};
 use lockkeeper_core::{
     error::format_error_chain,
     packages::plan::{Plan, PlanId},
@@ -34,6 +31,10 @@ use lockkeeper_packages::{
     rollback_plan::{RestoreMethod, RollbackEntry, RollbackPlan},
 };
 
+use self::{files::FileRestorer, service_data::ServiceData};
+pub use self::{
+    foresight::foresee_rollback_refusal, prepared::PreparedRollback, preview::preview_rollback,
+};
 use super::{
     AptError, apt_get,
     exact::{PackagesKeptAtNewVersion, RestorePass},
@@ -68,16 +69,11 @@ pub async fn prepare_rollback(
     };
     repair::merge_dpkg_journal(layout).await?;
     repository::build_local_repository_index(layout, &saved).await?;
-    let (saved, unsaved) = exclude_unsaved(layout, &plan, &rollback_plan, saved).await?;
-    if saved.packages().is_empty() && !unsaved.is_empty() {
-        return Ok(Err(TransactionRefusal::NoneSaved {
-            missing: rollback_plan.unsaved_packages(),
-        }));
-    }
-    let retained = PackagesKeptAtNewVersion {
-        kernel: running_kernel::find_running_kernel_packages(layout, &plan, &rollback_plan).await?,
-        unsaved,
+    let (saved, retained) = match exclude_staying(layout, &plan, &rollback_plan, saved).await? {
+        Ok(found) => found,
+        Err(why) => return Ok(Err(why)),
     };
+    booted::note_staying(layout, id, &retained.booted)?;
     let ready = PreparedRollback { plan, rollback_plan, saved, retained, log, _lock: Some(lock) };
     Ok(match checks::find_rollback_blocker(layout, &ready).await? {
         None => Ok(ready),
@@ -190,41 +186,52 @@ async fn run_apt_mark(
     Ok(mark.output().await.map(|_| ())?)
 }
 
-/// Removes the packages that must stay at their new versions from the rollback repository. Returns
-/// the reduced repository and the names of those packages.
-async fn exclude_unsaved(
+/// Finds the packages that must stay at their new versions, and removes them from the indexed repository `saved`.
+/// Refuses if nothing is left to roll back.
+async fn exclude_staying(
     layout: &SystemPathLayout,
     plan: &Plan,
     rollback_plan: &RollbackPlan,
     saved: LocalRepository,
-) -> Result<(LocalRepository, BTreeSet<String>), AptError> {
+) -> Result<Result<(LocalRepository, PackagesKeptAtNewVersion), TransactionRefusal>, AptError> {
+    let names = rollback_plan.packages.iter().chain(&rollback_plan.removed);
+    let names: BTreeSet<&str> = names.map(|earlier| earlier.name.as_str()).collect();
+    let with_tied_packages = async |first: BTreeSet<String>| {
+        if first.is_empty() {
+            return Ok::<_, AptError>(first);
+        }
+        let now = apt_get::query_dpkg(layout, unsaved::DPKG_RELATIONS_QUERY_FORMAT).await?;
+        Ok(unsaved::find_packages_excluded_from_rollback(
+            &names,
+            first,
+            &now,
+            &saved.read_packages_index()?,
+        ))
+    };
+    let booted = with_tied_packages(booted::find_booted_packages(layout, plan).await?).await?;
     let unsaved = find_changed_unsaved_packages(
         plan,
         rollback_plan,
         &installed::query_dpkg_packages(layout).await?,
     );
-    if unsaved.is_empty() {
-        return Ok((saved, unsaved));
-    }
-    let now = apt_get::query_dpkg(layout, unsaved::DPKG_RELATIONS_QUERY_FORMAT).await?;
-    let names = rollback_plan
-        .packages
-        .iter()
-        .chain(&rollback_plan.removed)
-        .map(|earlier| earlier.name.as_str());
-    let retained = unsaved::find_packages_excluded_from_rollback(
-        &names.collect(),
-        unsaved,
-        &now,
-        &saved.read_packages_index()?,
-    );
+    let unsaved = &with_tied_packages(&unsaved | &booted).await? - &booted;
+    let kernel = running_kernel::find_running_kernel_packages(layout, plan, rollback_plan).await?;
     let mut packages = saved.packages().to_vec();
-    packages.retain(|package| !retained.contains(&package.name));
+    packages.retain(|package| !unsaved.contains(&package.name) && !booted.contains(&package.name));
+    if packages.is_empty() && !unsaved.is_empty() {
+        return Ok(Err(TransactionRefusal::NoneSaved {
+            missing: rollback_plan.unsaved_packages(),
+        }));
+    }
+    if !booted.is_empty() && names.iter().all(|name| booted.contains(*name)) {
+        return Ok(Err(TransactionRefusal::OnlyForward(booted)));
+    }
+    let is_reduced = packages.len() < saved.packages().len();
     let rest = LocalRepository::for_rollback(layout, &plan.id, packages);
-    if !rest.packages().is_empty() {
+    if is_reduced && !rest.packages().is_empty() {
         repository::build_local_repository_index(layout, &rest).await?;
     }
-    Ok((rest, retained))
+    Ok(Ok((rest, PackagesKeptAtNewVersion { kernel, unsaved, booted })))
 }
 
 fn find_changed_unsaved_packages(

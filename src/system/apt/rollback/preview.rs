@@ -4,7 +4,7 @@ use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{TransactionRefusal, plans};
 
-use super::{PreparedRollback, checks, running_kernel};
+use super::{PreparedRollback, checks};
 use crate::{
     AptError, installed, repair,
     repository::{self, LocalRepository},
@@ -33,12 +33,15 @@ pub async fn preview_rollback(
         return Ok(Err(TransactionRefusal::SavedUnusable(Box::new(error))));
     }
     let mut ready = PreparedRollback::for_simulation(layout, plan, rollback_plan, saved).await?;
-    ready.retained.kernel =
-        running_kernel::find_running_kernel_packages(layout, plan, &ready.rollback_plan).await?;
+    (ready.saved, ready.retained) =
+        match super::exclude_staying(layout, plan, &ready.rollback_plan, ready.saved).await? {
+            Ok(found) => found,
+            Err(why) => return Ok(Err(why)),
+        };
     if let Some(why) = checks::find_rollback_blocker(layout, &ready).await? {
         return Ok(Err(why));
     }
-    Ok(Ok(ready.retained.kernel.into_iter().collect()))
+    Ok(Ok((&ready.retained.kernel | &ready.retained.booted).into_iter().collect()))
 }
 
 /// Returns a refusal if packages have changed since the plan was installed, or if dpkg has
