@@ -4,6 +4,7 @@
 //! [`observed`] describes what the executor measures, [`select`] turns the measurements before the
 //! update into facts, and [`judge`] compares each fact with the measurements after it.
 
+pub mod firewall;
 pub mod judge;
 pub mod observed;
 pub mod select;

@@ -1,0 +1,199 @@
+//! Finds the tables of the packet filter that drop incoming packets. Rules for certain addresses do not count: bans
+//! and the rules of container networks come and go.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+/// The services that load a firewall. `nftables` flushes the rules of all others, so they follow it once more.
+pub const FIREWALL_SERVICES: [&str; 7] = [
+    "netfilter-persistent.service",
+    "iptables.service",
+    "ip6tables.service",
+    "ferm.service",
+    "shorewall.service",
+    "ufw.service",
+    "firewalld.service",
+];
+pub const NFTABLES_SERVICE: &str = "nftables.service";
+/// They add their bans to a firewall, and have lost them with it.
+pub const BAN_SERVICES: [&str; 3] =
+    ["fail2ban.service", "sshguard.service", "crowdsec-firewall-bouncer.service"];
+
+const DROP: &str = "DROP";
+const INPUT: &str = "INPUT";
+
+/// For each table and chain, the targets that a packet of any sender can reach.
+#[derive(Default)]
+struct Rules(BTreeMap<(String, String), BTreeSet<String>>);
+
+impl Rules {
+    fn add(&mut self, table: &str, chain: &str, target: &str) {
+        self.0.entry((table.to_owned(), chain.to_owned())).or_default().insert(target.to_owned());
+    }
+
+    fn dropping_tables(mut self) -> BTreeSet<String> {
+        let mut due: Vec<_> = self.0.keys().filter(|(_, chain)| chain == INPUT).cloned().collect();
+        let mut found = BTreeSet::new();
+        while let Some(chain) = due.pop() {
+            for target in self.0.remove(&chain).unwrap_or_default() {
+                if target == DROP {
+                    found.insert(chain.0.clone());
+                }
+                due.push((chain.0.clone(), target));
+            }
+        }
+        found
+    }
+}
+
+/// Reads the output of `iptables-save`, for the `family` `ip` or `ip6`.
+#[must_use]
+pub fn tables_of_iptables(family: &str, saved: &str) -> BTreeSet<String> {
+    let (mut rules, mut table) = (Rules::default(), String::new());
+    for line in saved.lines() {
+        // A comment or a log prefix is in quotes, and may look like options.
+        let line = line.replace("\\\"", "");
+        let words: Vec<&str> = line.split('"').step_by(2).flat_map(str::split_whitespace).collect();
+        match words[..] {
+            [name] if name.starts_with('*') => table = format!("{family} {}", &name[1..]),
+            [":INPUT", policy, ..] => rules.add(&table, INPUT, policy),
+            ["-A", chain, ..] => {
+                let is_for_some = words.windows(2).any(|pair| {
+                    pair[0] != "!" && ["-s", "-d", "--dst-type", "--match-set"].contains(&pair[1])
+                });
+                let target = words.windows(2).find(|pair| ["-j", "-g"].contains(&pair[0]));
+                if let Some(&[_, target]) = target.filter(|_| !is_for_some) {
+                    rules.add(&table, chain, if target == "REJECT" { DROP } else { target });
+                }
+            }
+            _ => {}
+        }
+    }
+    rules.dropping_tables()
+}
+
+/// Reads the output of `nft --json list ruleset` (libnftables-json(5)).
+#[must_use]
+pub fn tables_of_nftables(json: &str) -> BTreeSet<String> {
+    let (mut rules, all) =
+        (Rules::default(), serde_json::from_str::<Value>(json).unwrap_or_default());
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let table_of =
+        |object: &Value| format!("{} {}", text(&object["family"]), text(&object["table"]));
+    // Its own names are kept apart from the two fixed ones.
+    let chain_of = |name: &Value| format!("chain {}", text(name));
+    for item in all["nftables"].as_array().into_iter().flatten() {
+        let (chain, rule) = (&item["chain"], &item["rule"]);
+        if chain["hook"] == "input" {
+            let target =
+                if chain["policy"] == "drop" { DROP.to_owned() } else { chain_of(&chain["name"]) };
+            rules.add(&table_of(chain), INPUT, &target);
+        }
+        let Some(statements) = rule["expr"].as_array() else { continue };
+        // A match of iptables is opaque here, and may be a set of addresses.
+        let is_for_some = |statement: &Value| {
+            let (comparison, field) = (&statement["match"], statement["match"]["left"].to_string());
+            statement.get("xt").is_some()
+                || (comparison["op"] != "!="
+                    && (field.contains("\"saddr\"") || field.contains("\"daddr\"")))
+        };
+        if statements.iter().any(is_for_some) {
+            continue;
+        }
+        let mapped = statements
+            .iter()
+            .filter_map(|statement| statement["vmap"]["data"]["set"].as_array())
+            .flatten();
+        for verdict in statements.iter().chain(mapped.map(|pair| &pair[1])) {
+            let target = match verdict.get("jump").or_else(|| verdict.get("goto")) {
+                Some(jump) => chain_of(&jump["target"]),
+                None if verdict.get("drop").or_else(|| verdict.get("reject")).is_some() => {
+                    DROP.to_owned()
+                }
+                None => continue,
+            };
+            rules.add(&table_of(rule), &chain_of(&rule["chain"]), &target);
+        }
+    }
+    rules.dropping_tables()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn iptables_drops_only_with_a_policy_or_a_rule_for_any_sender() {
+        for (rules, drops) in [
+            (":INPUT DROP [0:0]", true),
+            (
+                ":INPUT ACCEPT [0:0]|:FORWARD DROP [0:0]|-A DOCKER -j DROP|-A FORWARD -j DOCKER",
+                false,
+            ),
+            (
+                "-A INPUT -j own|-A own -j own|-A own -p tcp -m tcp --dport 25 -j REJECT --reject-with tcp-reset",
+                true,
+            ),
+            ("-A INPUT ! -s 10.0.0.0/8 -j DROP", true),
+            (
+                "-A INPUT -j f2b|-A f2b -s 192.0.2.7/32 -j REJECT|-A f2b -m set --match-set bans src -j DROP",
+                false,
+            ),
+            ("-A INPUT -s 192.0.2.7/32 -j logged|-A logged -j DROP", false),
+            (r#"-A INPUT -m comment --comment "a \" -j DROP" -j ACCEPT"#, false),
+        ] {
+            let found = tables_of_iptables(
+                "ip6",
+                &format!("*filter\n{}\nCOMMIT\n", rules.replace('|', "\n")),
+            );
+            assert_eq!(
+                Vec::from_iter(found),
+                Vec::from_iter(drops.then_some("ip6 filter")),
+                "{rules}"
+            );
+        }
+    }
+
+    #[test]
+    fn nftables_drops_only_with_a_policy_or_a_rule_for_any_sender() {
+        let sender = |op| json!({"match": {"op": op, "left": {"payload": {"protocol": "ip", "field": "saddr"}}, "right": "@bans"}});
+        let reject = json!({"reject": null});
+        for (hook, policy, statements, drops) in [
+            ("input", "drop", json!([]), true),
+            ("forward", "drop", json!([reject]), false),
+            ("input", "accept", json!([reject]), true),
+            ("input", "accept", json!([sender("=="), reject]), false),
+            ("input", "accept", json!([sender("!="), reject]), true),
+            ("input", "accept", json!([{"xt": null}, reject]), false),
+            (
+                "input",
+                "accept",
+                json!([{"vmap": {"data": {"set": [["invalid", {"drop": null}]]}}}]),
+                true,
+            ),
+        ] {
+            let ruleset = json!({"nftables": [
+                {"chain": {"family": "inet", "table": "own", "name": "in", "hook": hook, "policy": policy}},
+                {"rule": {"family": "inet", "table": "own", "chain": "in", "expr": [{"jump": {"target": "zone"}}]}},
+                {"rule": {"family": "inet", "table": "own", "chain": "zone", "expr": statements}},
+            ]});
+            let found = tables_of_nftables(&ruleset.to_string());
+            assert_eq!(
+                Vec::from_iter(found),
+                Vec::from_iter(drops.then_some("inet own")),
+                "{ruleset}"
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_drops_without_a_verdict(text in r#"(\*filter|\*é|:INPUT|-A|INPUT|-j|-g|own|!|-s|["\\ \n]){0,40}"#) {
+            prop_assert!(tables_of_iptables("ip", &text).is_empty() && tables_of_nftables(&text).is_empty());
+        }
+    }
+}
