@@ -22,7 +22,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_executor::{
     ExecutorContext, UpdateSettings,
-    baseline::helper,
+    baseline::{firewall, helper},
     container_images::projects,
     packages::{at_boot, old_kernels, repair, transaction},
     reboot::kernel_trial::helper::{self as kernel_helper, HelperVerb, KERNEL_SUBCOMMAND},
@@ -103,6 +103,7 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
         }
         [verb] if verb == as_user::USER_HELPER_SUBCOMMAND => Ok(runtime.block_on(as_user::main())?),
         [helper::INSPECT_NETWORK_SUBCOMMAND] => Ok(runtime.block_on(helper::main())?),
+        [firewall::INSPECT_FIREWALL_SUBCOMMAND] => Ok(runtime.block_on(firewall::main())?),
         [helper::CONTAINER_CONNECT_TEST_SUBCOMMAND] => Ok(()),
         [helper::CONTAINER_CONNECT_TEST_SUBCOMMAND, address] => {
             ensure!(

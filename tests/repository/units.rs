@@ -222,6 +222,7 @@ fn executor_has_no_network_and_its_transient_units_are_sandboxed() {
         ("inspect", drop_in("ask", "fences") + &drop_in("ask-inspect", "netlink"), 19),
         ("registry", drop_in("ask", "fences") + &drop_in("ask-registry", "user"), 12),
         ("save", drop_in("save", "fences"), 15),
+        ("firewall", drop_in("firewall", "fences"), 27),
     ] {
         let unit = directory.path().join(format!("lockkeeper-{kind}-1.service"));
         fs::write(&unit, format!("{sandbox}ExecStart=/bin/true\n")).unwrap();

@@ -439,7 +439,9 @@ interface! {
     /// Asks the administrator's programs in `gone.d` whether a machine that has stopped reporting
     /// is permanently gone. Returns an explanation if it is.
     fn ask_if_machine_is_gone as "Gone"(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
-    /// Restarts the services that use files replaced by `plan`, after an update without a reboot.
+    /// Lists the services that use replaced files, and what an update would do with each.
+fn stale_services() -> Json<StaleUnitsReport>;
+/// Restarts the services that use files replaced by `plan`, after an update without a reboot.
     /// Waits for each restart, and restarts the agent last. Returns the services that are still
     /// stale.
     fn restart_stale_services as "RestartStale"(plan: &str) -> Json<StaleUnitsReport>;

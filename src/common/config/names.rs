@@ -143,7 +143,7 @@ pub(crate) fn image_glob(text: &str) -> Result<String, ValueProblem> {
 }
 
 pub(crate) fn health_fact_glob(text: &str) -> Result<String, ValueProblem> {
-    const HEALTH_FACT_KINDS: [&str; 11] = [
+    const HEALTH_FACT_KINDS: [&str; 13] = [
         "port",
         "socket",
         "http",
@@ -155,6 +155,8 @@ pub(crate) fn health_fact_glob(text: &str) -> Result<String, ValueProblem> {
         "engine",
         "containers",
         "config",
+        "program",
+        "firewall",
     ];
     let is_fact = |(kind, subject): (&str, &str)| match kind {
         "port" => subject.ends_with(['*', 'p']),

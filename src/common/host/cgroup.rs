@@ -8,6 +8,15 @@ pub fn systemd_unit_of_process(proc_dir: &Path) -> Option<String> {
     parse_unit_from_cgroup_file(&fs::read_to_string(proc_dir.join("cgroup")).ok()?)
 }
 
+/// Like [`systemd_unit_of_process`], with the last part of the cgroup's path.
+pub(crate) fn unit_and_cgroup_of_process(proc_dir: &Path) -> (Option<String>, String) {
+    let text = fs::read_to_string(proc_dir.join("cgroup")).unwrap_or_default();
+    (
+        parse_unit_from_cgroup_file(&text),
+        text.trim_end().rsplit('/').next().unwrap_or_default().to_owned(),
+    )
+}
+
 /// Returns the innermost cgroups of all processes, which include the scopes of users' own managers.
 pub fn innermost_cgroups() -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();

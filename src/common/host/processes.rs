@@ -2,6 +2,7 @@
 //! own processes and lock any file that they can read, so the owner of each process is checked too.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read as _},
     os::unix::fs::MetadataExt as _,
@@ -10,12 +11,11 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_workloads::{
-    engine_commands, remote_commands::Process, running_jobs::ComposeDeploymentProcess,
-};
+use lockkeeper_core::text;
+use lockkeeper_workloads::{engine_commands, process::Process, running_jobs::RunningJob};
 
 use super::accounts::UnixCredentials;
-use crate::boot;
+use crate::{boot, cgroup, node};
 
 /// The clock ticks per second in which `/proc` reports times. It is 100 on every architecture
 /// except Alpha and Itanium.
@@ -24,10 +24,14 @@ const USER_HZ: u64 = 100;
 /// At most this many bytes of a process's command line are read.
 const MAX_CMDLINE_BYTES: u64 = 64 << 10;
 
-/// Returns the running Compose commands that change containers, if `trusted` accepts their owner.
-pub fn find_running_compose_deployments(
+/// The flag `PF_FORKNOEXEC` in field 9 of `/proc/PID/stat`.
+const FORKED_WITHOUT_EXEC: u32 = 0x40;
+
+/// Returns the oldest running Compose command that changes containers, and whose owner `trusted` accepts. One
+/// deployment often has two processes: Compose itself and the Docker CLI that launched it.
+pub fn find_running_compose_deployment(
     trusted: impl Fn(&UnixCredentials) -> bool,
-) -> io::Result<Vec<ComposeDeploymentProcess>> {
+) -> io::Result<Option<RunningJob>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let proc_dir = entry?.path();
@@ -36,10 +40,13 @@ pub fn find_running_compose_deployments(
             && UnixCredentials::from_process(&proc_dir).is_some_and(|user| trusted(&user))
             && let Some(started) = process_start_time(&proc_dir)?
         {
-            found.push(ComposeDeploymentProcess { command, started });
+            found.push(RunningJob {
+                name: text::sanitize_and_truncate_line(&command.join(" "), 120),
+                started,
+            });
         }
     }
-    Ok(found)
+    Ok(found.into_iter().min_by_key(|job| job.started))
 }
 
 /// Returns the program and its arguments; empty for a kernel thread or a process that has ended.
@@ -54,24 +61,39 @@ fn read_command_line(proc_dir: &Path) -> Vec<String> {
 /// Lists the running processes, without kernel threads.
 pub fn list_processes() -> io::Result<Vec<Process>> {
     let booted = Timestamp::from_second(boot::kernel_boot_time()?).map_err(io::Error::other)?;
-    let read = |proc_dir: &Path| {
+    let (mut users, own_namespace) = (BTreeMap::new(), fs::read_link("/proc/self/ns/pid").ok());
+    let mut read = |proc_dir: &Path| {
         let pid = proc_dir.file_name()?.to_str()?.parse().ok()?;
         let command = Some(read_command_line(proc_dir)).filter(|command| !command.is_empty())?;
         let stat = String::from_utf8_lossy(&fs::read(proc_dir.join("stat")).ok()?).into_owned();
         let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
         let age = Duration::from_secs(parse_process_start(&stat)?.as_secs());
-        // The owner of the directory is the effective user; this spares most processes a stat(2) of
-        // their executable, which may be on a dead network mount.
-        let is_root = fs::metadata(proc_dir).is_ok_and(|dir| dir.uid() == 0)
-            && UnixCredentials::from_process(proc_dir).is_some_and(|user| user.uid == 0);
+        let fields: Vec<&str> = fields.split_whitespace().collect();
+        let number = |field: usize| fields.get(field - 3)?.parse::<u32>().ok();
+        let uid = UnixCredentials::from_process(proc_dir)?.uid;
+        let user = users
+            .entry(uid)
+            .or_insert_with(|| node::user_name_of_uid(uid).unwrap_or_else(|| uid.to_string()));
+        let is_local = fs::read_link(proc_dir.join("ns/pid")).ok() == own_namespace;
+        // Links are only read: their targets may be on a dead network mount.
+        let directory = fs::read_link(proc_dir.join("cwd")).unwrap_or_default();
+        let (unit, cgroup) = cgroup::unit_and_cgroup_of_process(proc_dir);
         Some(Process {
             pid,
-            parent: fields.split_whitespace().nth(1)?.parse().ok()?,
+            parent: number(4)?,
+            group: number(5)?,
+            foreground: number(8).filter(|group| *group != 0),
+            is_fork: number(9)? & FORKED_WITHOUT_EXEC != 0,
             name: name.to_owned(),
             command,
-            is_root,
+            executable: executable_path(pid).filter(|_| is_local).unwrap_or_default(),
+            directory: directory.to_string_lossy().trim_end_matches(" (deleted)").to_owned(),
+            user: user.clone(),
+            // The owner of the directory is the effective user.
+            is_root: uid == 0 && fs::metadata(proc_dir).is_ok_and(|dir| dir.uid() == 0),
             started: booted.checked_add(age).ok()?,
-            unit: crate::cgroup::systemd_unit_of_process(proc_dir),
+            unit,
+            cgroup,
         })
     };
     Ok(fs::read_dir("/proc")?.flatten().filter_map(|entry| read(&entry.path())).collect())

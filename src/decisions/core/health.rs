@@ -108,6 +108,8 @@ pub struct FailureDetails {
     /// The recorded services that have started or stopped since the cycle began.
     pub restarted: BTreeSet<String>,
     pub disturbances: Vec<Disturbance>,
+    /// The facts that are gone because nothing had to start them again. They do not fail the check.
+    pub lost: BTreeSet<String>,
 }
 
 /// Confirmed updates that are rolled back together with the job that has rebooted into them.

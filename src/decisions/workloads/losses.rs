@@ -77,7 +77,12 @@ impl Losses {
         let describe = |(name, since): (&String, &Timestamp)| {
             let owner = self.fact(name).and_then(BaselineFact::owning_workload);
             let owner = owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
-            let text = format!("{name}{owner} has not worked since an update");
+            let text = match self.fact(name) {
+                Some(BaselineFact::Program(_) | BaselineFact::Firewall { .. }) => {
+                    format!("{name} is gone")
+                }
+                _ => format!("{name}{owner} has not worked since an update"),
+            };
             ServiceFault { text, since: *since, has_failed: true }
         };
         self.lost.iter().filter(|(name, _)| !reported.contains(*name)).map(describe).collect()

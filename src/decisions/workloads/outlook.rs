@@ -11,7 +11,13 @@ use super::{
     restore_policy::RestoreMode,
     risk,
 };
-use crate::baseline::ListedFact;
+use crate::{
+    baseline::{
+        BaselineFact, ListedFact,
+        program::{Comeback, Program},
+    },
+    supervisor::SUPERVISOR_UNIT_NAME,
+};
 
 /// A prediction of what a reboot would do to the workloads on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +132,33 @@ impl RebootOutlook {
         let name = format!("program {program} (supervisor)");
         let why = "it has autostart=false in Supervisor's configuration".to_owned();
         self.workloads.push(WorkloadRebootPrediction::lost(name, WorkloadStarter::Nobody, why));
+    }
+
+    /// Lists the facts of a baseline, and those among them that a reboot would lose.
+    pub fn add_baseline(&mut self, facts: &[BaselineFact]) {
+        self.baseline = facts.iter().map(ListedFact::from).collect();
+        let unsaved = facts
+            .iter()
+            .filter(|fact| matches!(fact, BaselineFact::Firewall { is_saved: false, .. }));
+        self.workloads.extend(unsaved.map(|fact| {
+            let why = "no running service loads its rules; unless a boot script does, \
+                       save them, as with netfilter-persistent";
+            WorkloadRebootPrediction::lost(fact.name(), WorkloadStarter::Nobody, why.to_owned())
+        }));
+        // Supervisor's configuration names its programs better.
+        let is_lost = |program: &&Program| {
+            program.comeback == Comeback::Unlikely
+                && program.service.as_deref() != Some(SUPERVISOR_UNIT_NAME)
+        };
+        self.workloads.extend(facts.iter().filter_map(BaselineFact::program).filter(is_lost).map(
+            |program| {
+                WorkloadRebootPrediction::lost(
+                    program.name(),
+                    WorkloadStarter::Nobody,
+                    program.describe_risk(),
+                )
+            },
+        ));
     }
 
     /// Warns of each of the `globs` in `containers.update` that matches none of the images.

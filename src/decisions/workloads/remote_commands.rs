@@ -7,6 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{health::StartingWorkload, text};
 use serde::{Deserialize, Serialize};
 
+use crate::process::{Process, process_tree};
+
 /// Shorter commands, such as those of monitoring, are not waited for.
 const SHORTEST_COMMAND: SignedDuration = SignedDuration::from_secs(2);
 
@@ -15,26 +17,13 @@ const CLOUD_INIT_PROCESS: &str = "cloud-init-main.service";
 const CLOUD_INIT_STAGES: [&str; 3] =
     ["cloud-init-network.service", "cloud-config.service", "cloud-final.service"];
 
-#[derive(Clone, Debug)]
-pub struct Process {
-    pub pid: u32,
-    pub parent: u32,
-    /// The kernel's short name for the process.
-    pub name: String,
-    pub command: Vec<String>,
-    /// Root's own; a setuid program that a user has started is not.
-    pub is_root: bool,
-    pub started: Timestamp,
-    pub unit: Option<String>,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Callers {
     /// The services and session scopes in which `rebootctl` waits for a cycle.
     pub waiting_units: BTreeSet<String>,
     /// A sentence for each command over SSH that an update waits for.
     pub remote_commands: Vec<String>,
-    /// A sentence for each timer's job that the reboot of the running cycle waits for.
+    /// A sentence for each job that the reboot of the running cycle waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<String>,
 }
@@ -49,37 +38,10 @@ impl Callers {
 }
 
 impl Process {
-    fn is_sshd(&self) -> bool {
-        self.name.starts_with("sshd")
-    }
-
-    fn is_rebootctl(&self) -> bool {
-        self.name == "rebootctl"
-    }
-
-    fn waits_for_cycle(&self) -> bool {
-        let is_flag = |word: &String| word.starts_with("--wait") || word.starts_with("--timeout");
-        self.is_rebootctl()
-            && (self.command.get(1).is_some_and(|verb| verb == "run" || verb == "wait")
-                || self.command.iter().any(is_flag))
-    }
-
     /// A login shell has a dash before its name.
     fn is_login_shell(&self) -> bool {
         self.command.first().is_none_or(|name| name.starts_with('-'))
     }
-}
-
-/// Returns `first` and its descendants.
-fn process_tree<'a>(first: &'a Process, all: &'a [Process]) -> Vec<&'a Process> {
-    let (mut tree, mut next) = (vec![first], 0);
-    // The scan is not atomic, so reused ids could form a loop.
-    while let Some(parent) = tree.get(next).map(|process| process.pid).filter(|_| next < all.len())
-    {
-        tree.extend(all.iter().filter(|process| process.parent == parent));
-        next += 1;
-    }
-    tree
 }
 
 /// A command counts for `limit` from its start, and only if part of it runs as root: other users
@@ -138,6 +100,7 @@ mod tests {
                 is_root: line.starts_with('#'),
                 started: Timestamp::UNIX_EPOCH,
                 unit: Some("session-3.scope".to_owned()),
+                ..Process::default()
             }
         });
         let now = Timestamp::from_second(age_secs).unwrap();

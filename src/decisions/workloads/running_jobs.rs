@@ -16,20 +16,19 @@ use super::{
 /// Each attempt of a job gets the full wait, so only this many of them are waited for.
 const MAX_AWAITED_ATTEMPTS: u32 = 3;
 
-/// A running Compose command that is changing containers.
+/// A job that has no unit of its own: one of cron's, or a Compose command that is changing containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ComposeDeploymentProcess {
-    /// The program and its arguments.
-    pub command: Vec<String>,
+pub struct RunningJob {
+    pub name: String,
     pub started: Timestamp,
 }
 
 /// Returns a message for each activity that an update should wait for: services that are still
-/// starting and, for a limited time, timers' jobs, `oneshot` services and Compose deployments.
+/// starting and, for a limited time, timers' jobs, `oneshot` services and `others`.
 #[must_use]
 pub fn describe_jobs_delaying_update(
     units: &Units,
-    deployments: &[ComposeDeploymentProcess],
+    others: &[RunningJob],
     now: Timestamp,
 ) -> Vec<String> {
     let job = |name: &str, since: Timestamp| {
@@ -49,19 +48,18 @@ pub fn describe_jobs_delaying_update(
         unit.is_still_starting(Some(now)) || (unit.is_timers_job() && unit.sub == "running")
     };
     let units = units.values().filter(|unit| unit.is_workload() && is_busy(unit));
-    // One deployment often has two processes: Compose itself and the Docker CLI that launched it.
-    let first = deployments.iter().min_by_key(|process| process.started);
-    let compose = first.and_then(|first| {
-        job(&text::sanitize_and_truncate_line(&first.command.join(" "), 120), first.started)
-    });
-    units.filter_map(unit).chain(compose).collect()
+    units
+        .filter_map(unit)
+        .chain(others.iter().filter_map(|other| job(&other.name, other.started)))
+        .collect()
 }
 
-/// Returns a message for each timer's job that the reboot of the cycle with `record` should wait for. The
+/// Returns a message for each job of a timer or of `cron` that the reboot of the cycle with `record` should wait for. The
 /// limit also applies to all of them together, and a job that has failed and is being retried does not count.
 #[must_use]
 pub fn describe_jobs_delaying_reboot(
     mut units: Units,
+    cron: &[RunningJob],
     record: &WorkloadRecord,
     now: Timestamp,
 ) -> Vec<String> {
@@ -69,7 +67,7 @@ pub fn describe_jobs_delaying_reboot(
     units.retain(|name, unit| {
         may_wait && unit.sub == "running" && unit.restarts == 0 && !record.jobs.contains(name)
     });
-    describe_jobs_delaying_update(&units, &[], now)
+    describe_jobs_delaying_update(&units, if may_wait { cron } else { &[] }, now)
 }
 
 /// Returns a verdict for each service that keeps every update waiting, and that no timeout will end.
@@ -173,7 +171,7 @@ mod tests {
         ] {
             let record = record_taken_at(10_000, before.as_slice(), &[]);
             let now = timestamp_at_second(now).unwrap();
-            let delays = describe_jobs_delaying_reboot(units_by_name(&[unit]), &record, now);
+            let delays = describe_jobs_delaying_reboot(units_by_name(&[unit]), &[], &record, now);
             assert_eq!(delays.len(), usize::from(waits), "{case}");
         }
     }
@@ -197,12 +195,8 @@ mod tests {
             },
             running_service("web.service"),
         ]);
-        let compose = |second| ComposeDeploymentProcess {
-            command: to_strings(&["docker", "compose", "up", "-d"]),
-            started: at(second),
-        };
-        let messages_at =
-            |now| describe_jobs_delaying_update(&units, &[compose(3601), compose(3600)], at(now));
+        let compose = [RunningJob { name: "docker compose up -d".to_owned(), started: at(3600) }];
+        let messages_at = |now| describe_jobs_delaying_update(&units, &compose, at(now));
         let db = "db.service is activating (start)";
         let until = |name: &str, since: &str, until: &str| {
             format!(
@@ -221,14 +215,5 @@ mod tests {
         );
         assert_eq!(messages_at(7200), [db.to_owned(), compose]);
         assert_eq!(messages_at(3 * 3600), [db]);
-
-        let command = to_strings(&["docker", "compose", "up", "a\n\u{1b}[2J", &"b".repeat(9000)]);
-        let text = describe_jobs_delaying_update(
-            &Units::new(),
-            &[ComposeDeploymentProcess { command, started: at(0) }],
-            at(1),
-        )
-        .concat();
-        assert!(text.len() < 300 && !text.contains(char::is_control), "{text:?}");
     }
 }

@@ -73,3 +73,31 @@ pub fn web_service_events(events: &[(i64, WorkloadEventKind)]) -> Vec<WorkloadEv
     };
     events.iter().map(event).collect()
 }
+
+/// Each row has the id, the parent, the group, the second of the start, `fork`, `ttyGROUP` or `-`, the user, the
+/// unit, the executable, and the command line if that differs. PID 1 is added in front.
+pub(crate) fn processes_from_table(table: &str) -> Vec<crate::process::Process> {
+    let rows =
+        std::iter::once("1 0 1 0 - root init.scope /usr/lib/systemd/systemd").chain(table.lines());
+    let parse = |row: &str| {
+        let words: Vec<String> = row.split_whitespace().map(str::to_owned).collect();
+        let number = |at: usize| words[at].parse::<u32>().unwrap();
+        crate::process::Process {
+            pid: number(0),
+            parent: number(1),
+            group: number(2),
+            started: timestamp_at_second(number(3).into()).unwrap(),
+            is_fork: words[4] == "fork",
+            foreground: words[4].strip_prefix("tty").map(|group| group.parse().unwrap()),
+            is_root: words[5] == "root",
+            user: words[5].clone(),
+            unit: Some(words[6].clone()),
+            cgroup: words[6].clone(),
+            name: words[7].rsplit('/').next().unwrap().to_owned(),
+            executable: words[7].clone(),
+            command: words[8.min(words.len() - 1)..].to_vec(),
+            directory: "/".to_owned(),
+        }
+    };
+    rows.map(parse).collect()
+}

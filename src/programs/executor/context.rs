@@ -57,6 +57,9 @@ pub(super) struct BaselinePollMemory {
     pub(super) engines_to_repair: BTreeSet<ContainerEngine>,
     /// The engines that have had their one repair.
     pub(super) repaired: BTreeSet<ContainerEngine>,
+    /// A table no longer dropped packets at the last poll.
+    pub(super) lacks_firewall: bool,
+    pub(super) has_repaired_firewall: bool,
     pub(super) streaks: FailureStreaks,
 }
 

@@ -407,6 +407,10 @@ impl ExecutorMethods for AuthorizedCall {
         json_reply(&gone::ask_programs_if_machine_is_gone(&self.context, missing).await)
     }
 
+    async fn stale_services(&self) -> Result<Json<StaleUnitsReport>, Error> {
+        json_reply(&stale::report_stale_services(&self.context).await?)
+    }
+
     async fn restart_stale_services(&self, plan: &str) -> Result<Json<StaleUnitsReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.workloads_lock.lock().await;
@@ -427,7 +431,7 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn retry_workload_restore(&self) -> Result<Json<Vec<String>>, Error> {
         let _guard = self.workloads_lock.lock().await;
-        baseline::repair_failing_engines(&self.context).await;
+        baseline::repair_networking(&self.context).await;
         json_reply(&restore::retry_workload_restore(&self.context).await?)
     }
 

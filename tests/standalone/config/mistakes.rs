@@ -749,3 +749,9 @@ fn mistakes_in_webhooks_and_reporting_are_named() {
         assert!(errors.len() == 1 && errors[0].contains(expected), "{text}: {errors:?}");
     }
 }
+
+#[test]
+fn programs_and_firewalls_can_be_exempted() {
+    let text = r#"verify.ignore = ["program anna *", "firewall ip filter"]"#;
+    assert_eq!(super::load_text(text).unwrap().settings.verify.ignore.len(), 2);
+}

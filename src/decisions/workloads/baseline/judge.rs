@@ -11,6 +11,7 @@ use super::{
         BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Port,
         Site, TcpReachability, TestContainerOutcome, TransportProtocol,
     },
+    program::{Comeback, Program},
     select::{count_tcp_ports, required_workload_of_unit},
     sockets::is_lasting_socket_path,
 };
@@ -163,7 +164,53 @@ impl BaselineComparison<'_> {
                     format!("the configuration test of {unit} fails: {error}")
                 })
             }
+            BaselineFact::Program(program) => self.judge_program(program),
+            BaselineFact::Firewall { table, .. } => {
+                fact_status_from_condition(self.now.firewalls.contains(table), || {
+                    format!(
+                        "the firewall no longer drops packets: the rules of the table {table} are gone"
+                    )
+                })
+            }
             BaselineFact::Unknown => BaselineFactStatus::Undecided,
+        }
+    }
+
+    fn judge_program(&self, program: &Program) -> BaselineFactStatus {
+        let BaselineMeasurements { processes, has_rebooted, .. } = self.now;
+        let known: Vec<&Program> =
+            self.record.baseline.iter().filter_map(BaselineFact::program).collect();
+        if program.runs_in(processes) || program.has_successor(processes, &known) {
+            BaselineFactStatus::Holds
+        } else if program.service.as_ref().is_some_and(|service| !self.running.contains(service))
+            || (!has_rebooted && program.may_have_finished(processes, self.record.taken))
+        {
+            BaselineFactStatus::Undecided
+        } else {
+            let service = program.service.iter().map(|service| format!(" ({service} ran it)"));
+            BaselineFactStatus::Violated(format!(
+                "{} no longer runs{}",
+                program.name(),
+                service.collect::<String>()
+            ))
+        }
+    }
+
+    /// Returns whether the violated `fact` is only a loss, and says nothing about the update: it is a program or a
+    /// firewall that nothing had to start again, or what a service offered through such a program.
+    #[must_use]
+    pub fn is_only_lost(&self, fact: &BaselineFact) -> bool {
+        let is_gone = |program: &Program| {
+            program.comeback == Comeback::Unlikely && !program.runs_in(&self.now.processes)
+        };
+        match fact {
+            BaselineFact::Program(program) => program.comeback != Comeback::Required,
+            BaselineFact::Firewall { is_saved, .. } => self.now.has_rebooted && !is_saved,
+            BaselineFact::Port { owner, .. } | BaselineFact::Http { owner, .. } => {
+                let mut programs = self.record.baseline.iter().filter_map(BaselineFact::program);
+                programs.any(|program| program.service.as_ref() == Some(owner) && is_gone(program))
+            }
+            _ => false,
         }
     }
 
@@ -219,9 +266,11 @@ impl BaselineComparison<'_> {
                 self.now.network.listeners.iter().all(|now| now.port != *port)
             }
             BaselineFact::Socket { path, .. } => self.successor_of_socket(path).is_none(),
-            BaselineFact::Http { .. } | BaselineFact::DefaultRoute { family: IpFamily::Ipv6 } => {
-                true
-            }
+            // The rules of a cluster's network come with its containers.
+            BaselineFact::Firewall { .. } => self.now.has_rebooted,
+            BaselineFact::Http { .. }
+            | BaselineFact::Program(_)
+            | BaselineFact::DefaultRoute { family: IpFamily::Ipv6 } => true,
             _ => false,
         }
     }

@@ -7,6 +7,7 @@
 pub mod firewall;
 pub mod judge;
 pub mod observed;
+pub mod program;
 pub mod select;
 pub mod sites;
 pub mod sockets;
@@ -18,7 +19,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::observed::{IpFamily, Port, Site};
+use self::{
+    observed::{IpFamily, Port, Site},
+    program::Program,
+};
 use crate::container::ContainerEngine;
 
 /// Something that worked before the update. Facts are stored in the workload record.
@@ -83,6 +87,14 @@ pub enum BaselineFact {
     ConfigTest {
         unit: String,
     },
+    /// A program without a unit of its own had been running for long.
+    Program(Program),
+    /// The `table`, such as `ip filter`, dropped incoming packets of any sender.
+    Firewall {
+        table: String,
+        /// A service loads a firewall, or the table has come back after an earlier reboot.
+        is_saved: bool,
+    },
     /// A fact that a later version has stored. It is not checked.
     #[serde(other)]
     Unknown,
@@ -91,6 +103,11 @@ pub enum BaselineFact {
 impl BaselineFact {
     /// The name of [`Self::Connectivity`].
     pub const CONNECTIVITY_NAME: &str = "network access";
+
+    #[must_use]
+    pub fn firewall_name(table: &str) -> String {
+        format!("firewall {table}")
+    }
 
     /// Returns the name that `verify.ignore` and `rebootctl accept` take. It contains a space, which
     /// tells it from a unit name.
@@ -108,6 +125,8 @@ impl BaselineFact {
             Self::ContainerStart { engine } => format!("engine {engine}"),
             Self::ContainerNetwork { engine, .. } => format!("containers {engine}"),
             Self::ConfigTest { unit } => format!("config {unit}"),
+            Self::Program(program) => program.name(),
+            Self::Firewall { table, .. } => Self::firewall_name(table),
             Self::Unknown => "unknown fact".to_owned(),
         }
     }
@@ -130,6 +149,15 @@ impl BaselineFact {
             | Self::Http { owner, .. }
             | Self::Ssh { owner, .. } => Some(owner),
             Self::ConfigTest { unit } => Some(unit),
+            Self::Program(program) => program.service.as_deref(),
+            _ => None,
+        }
+    }
+
+    #[must_use]
+    pub const fn program(&self) -> Option<&Program> {
+        match self {
+            Self::Program(program) => Some(program),
             _ => None,
         }
     }
@@ -155,6 +183,7 @@ impl BaselineFact {
                 | Self::Socket { .. }
                 | Self::DefaultRoute { .. }
                 | Self::Address { .. }
+                | Self::Program(_)
         )
     }
 }
@@ -175,6 +204,11 @@ impl fmt::Display for BaselineFact {
             Self::ContainerStart { engine } => write!(f, "{engine} starts containers"),
             Self::ContainerNetwork { witness, .. } => write!(f, "they reach {}", witness.ip()),
             Self::ConfigTest { .. } => f.write_str("the configuration test succeeds"),
+            Self::Program(Program { service: Some(service), .. }) => {
+                write!(f, "it runs in {service}")
+            }
+            Self::Program(_) => f.write_str("it runs"),
+            Self::Firewall { .. } => f.write_str("it drops incoming packets"),
             Self::Unknown => f.write_str("a later version of lockkeeper has recorded it"),
         }
     }

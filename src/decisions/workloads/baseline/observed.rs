@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::container::ContainerEngine;
+use crate::{container::ContainerEngine, process::Process};
 
 /// The units that are SSH servers. Only their ports get a banner probe.
 pub const SSH_UNITS: [&str; 5] =
@@ -230,4 +230,9 @@ pub struct BaselineMeasurements {
     pub sockets: Option<BTreeSet<String>>,
     /// The status of `GET /`, or why there was no answer.
     pub sites: BTreeMap<Site, Result<u16, String>>,
+    pub processes: Vec<Process>,
+    /// Whether the machine has rebooted since the record was taken.
+    pub has_rebooted: bool,
+    /// The tables that drop incoming packets.
+    pub firewalls: BTreeSet<String>,
 }

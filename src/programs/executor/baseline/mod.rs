@@ -2,6 +2,7 @@
 //! in [`lockkeeper_workloads::baseline`]; this module makes the measurements.
 
 mod containers;
+pub mod firewall;
 pub mod helper;
 mod helper_unit;
 mod iproute;
@@ -11,7 +12,8 @@ mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::{glob::matches_any_glob, packages::plan::PlanId};
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob, packages::plan::PlanId};
+use lockkeeper_host::processes::list_processes;
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
@@ -29,7 +31,7 @@ use crate::{
     calls::is_own_executable_replaced,
     context::ExecutorContext,
     conversions::or_dbus_failed_error,
-    workloads::{config_test, record_file},
+    workloads::{config_test, programs, record_file},
 };
 
 /// Whether taking the baseline may start test containers.
@@ -53,6 +55,8 @@ pub(crate) struct BaselineViolation {
 #[derive(Debug, Default)]
 pub(crate) struct BaselineReport {
     pub(crate) violations: Vec<BaselineViolation>,
+    /// Facts that do not hold, but say nothing about the update. They become incidents when the cycle ends.
+    pub(crate) lost: Vec<BaselineFact>,
     /// Problems that make the machine unhealthy for now, but belong to no fact.
     pub(crate) problems: Vec<String>,
     /// For each stopped workload whose port is taken, a clause that names the holder.
@@ -76,13 +80,22 @@ pub(crate) async fn add_network_baseline_to_record(
     let sockets = tokio::task::spawn_blocking(move || sockets::find_socket_facts(&services));
     let probes = settings::pre_update_network_probes(context, &config, &record).await;
     let mut now = BaselineMeasurements::default();
-    match measure_network(context, &probes).await {
+    let (network, firewalls) =
+        tokio::join!(measure_network(context, &probes), firewall::find_facts(context));
+    match network {
         Ok(network) => now.network = network,
         Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
     }
     let settings = settings::read_network_settings(context, &record, &now.network).await;
-    let mut sockets = sockets.await.unwrap_or_default();
-    sockets.retain(|fact| !matches_any_glob(&config.verify.ignore, &fact.name()));
+    let mut more = sockets.await.unwrap_or_default();
+    match firewalls {
+        Ok(facts) => more.extend(facts),
+        Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
+    }
+    match programs::find(context, &required) {
+        Ok(found) => more.extend(found.into_iter().map(BaselineFact::Program)),
+        Err(error) => record.warnings.push(format_error_chain(&error)),
+    }
     let millis = started.elapsed().as_millis();
     now.config_tests = config_test::run_config_tests(context).await;
     if purpose == NetworkBaselinePurpose::Update
@@ -100,7 +113,9 @@ pub(crate) async fn add_network_baseline_to_record(
         }
     }
     record.baseline = select_baseline_facts(&now, &required, &settings, &config.verify.ignore);
-    record.baseline.extend(sockets);
+    record.baseline.extend(
+        more.into_iter().filter(|fact| !matches_any_glob(&config.verify.ignore, &fact.name())),
+    );
     record.baseline.extend(
         sites::find_site_facts(context, &required, &now.network, &config.verify.ignore).await,
     );
@@ -129,7 +144,7 @@ pub(crate) async fn check_network_baseline(
     }
     let mut report = BaselineReport::default();
     let started = Instant::now();
-    let measured = measure_baseline_facts(context, &facts).await;
+    let measured = measure_baseline_facts(context, record, &facts).await;
     state.streaks.allow_for(started.elapsed());
     let now = match measured {
         Ok(now) => now,
@@ -141,10 +156,21 @@ pub(crate) async fn check_network_baseline(
         Err(why) => return BaselineReport { problems: vec![why], ..report },
     };
     let comparison = BaselineComparison { record, now: &now, running };
+
     for fact in facts {
-        match comparison.judge_fact(fact) {
+        let status = comparison.judge_fact(fact);
+        if now.has_rebooted
+            && status != BaselineFactStatus::Undecided
+            && matches!(fact, BaselineFact::Program(_) | BaselineFact::Firewall { .. })
+        {
+            programs::note_comeback(context, fact.name(), status == BaselineFactStatus::Holds);
+        }
+        match status {
             BaselineFactStatus::Holds if fact.is_probed() => drop(state.proven.insert(fact.name())),
             BaselineFactStatus::Holds | BaselineFactStatus::Undecided => {}
+            BaselineFactStatus::Violated(_) if comparison.is_only_lost(fact) => {
+                report.lost.push(fact.clone());
+            }
             BaselineFactStatus::Violated(text) => {
                 let may_come_late = comparison.may_come_late(fact);
                 report.violations.push(BaselineViolation {
@@ -181,6 +207,10 @@ pub(crate) async fn check_network_baseline(
     // One failed test may be due to the load of a boot.
     state.engines_to_repair = &failing & &state.failing_engines;
     state.failing_engines = failing;
+    state.lacks_firewall = report
+        .violations
+        .iter()
+        .any(|violation| matches!(violation.fact, BaselineFact::Firewall { .. }));
     report
 }
 
@@ -192,7 +222,7 @@ pub(crate) async fn find_failing_facts(
     facts: &[&BaselineFact],
 ) -> Vec<String> {
     let _state = context.baseline_state.lock().await;
-    let now = measure_baseline_facts(context, facts).await;
+    let now = measure_baseline_facts(context, record, facts).await;
     let holds = |fact| {
         now.as_ref().is_ok_and(|now| {
             BaselineComparison { record, now, running }.judge_fact(fact)
@@ -202,9 +232,12 @@ pub(crate) async fn find_failing_facts(
     facts.iter().filter(|fact| !holds(fact)).map(|fact| fact.name()).collect()
 }
 
-/// Repairs the engines whose test container had no network in the last two polls, each only once.
-pub(crate) async fn repair_failing_engines(context: &ExecutorContext) {
+/// Repairs a flushed firewall, and the engines whose test container had no network in the last two polls, each only once.
+pub(crate) async fn repair_networking(context: &ExecutorContext) {
     let mut state = context.baseline_state.lock().await;
+    if state.lacks_firewall && !std::mem::replace(&mut state.has_repaired_firewall, true) {
+        let _ = or_dbus_failed_error(firewall::repair(context).await);
+    }
     for engine in std::mem::take(&mut state.engines_to_repair) {
         if state.repaired.insert(engine) {
             warn!("new containers of {engine} have no network; trying to repair that");
@@ -216,18 +249,35 @@ pub(crate) async fn repair_failing_engines(context: &ExecutorContext) {
 /// Makes the measurements that `facts` need.
 async fn measure_baseline_facts(
     context: &ExecutorContext,
+    record: &WorkloadRecord,
     facts: &[&BaselineFact],
 ) -> Result<BaselineMeasurements, String> {
     let mut now = BaselineMeasurements::default();
     let is_config_test = |fact: &&BaselineFact| matches!(fact, BaselineFact::ConfigTest { .. });
     let is_local = |fact: &&BaselineFact| {
-        is_config_test(fact) || matches!(fact, BaselineFact::ContainerStart { .. })
+        is_config_test(fact)
+            || matches!(
+                fact,
+                BaselineFact::ContainerStart { .. }
+                    | BaselineFact::Program(_)
+                    | BaselineFact::Firewall { .. }
+            )
     };
     if !facts.iter().all(is_local) {
         now.network = measure_network(context, &network_probes_for_facts(facts)).await?;
     }
     if facts.iter().any(|fact| matches!(fact, BaselineFact::Socket { .. })) {
         now.sockets = sockets::list_open_sockets(facts);
+    }
+    let boot =
+        context.systemd.current_boot_id().await.map_err(|error| format_error_chain(&error))?;
+    now.has_rebooted = boot.0 != record.boot_id;
+    if facts.iter().any(|fact| fact.program().is_some()) {
+        now.processes =
+            list_processes().map_err(|error| format!("cannot list the processes: {error}"))?;
+    }
+    if facts.iter().any(|fact| matches!(fact, BaselineFact::Firewall { .. })) {
+        now.firewalls = firewall::measure(context).await?;
     }
     let sites = facts.iter().filter_map(|fact| match fact {
         BaselineFact::Http { site, .. } => Some(site.clone()),

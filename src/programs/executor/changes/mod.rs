@@ -16,6 +16,7 @@ use lockkeeper_workloads::container_images::pull::ImagePullReport;
 
 use self::{packages::Packages, store::ChangeStore, system_images::SystemImages, updater::Updater};
 use crate::{
+    baseline::firewall,
     changes::updater::UndoCause,
     container_images::updater::ContainerImages,
     context::ExecutorContext,
@@ -114,6 +115,10 @@ pub(crate) async fn apply(
         or_dbus_package_error(Approvals::update(&executor.context.layout, |approvals| {
             approvals.use_up_within(change);
         }))?;
+    }
+    if !change.kind.is_contained() {
+        // The health check may be hours away, if the reboot waits for a job.
+        let _ = or_dbus_failed_error(firewall::repair(&executor.context).await);
     }
     Ok(disturbances::add_to_report(&executor.context, report).await)
 }

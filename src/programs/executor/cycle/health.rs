@@ -19,7 +19,7 @@ use crate::{
     packages::earlier,
     quarantine,
     reboot::{heartbeat, kernel_trial},
-    workloads::{after_rollback, late_failures, losses, verify},
+    workloads::{after_rollback, late_failures, verify},
 };
 
 pub(crate) async fn check_health(
@@ -84,11 +84,6 @@ async fn check_workloads_and_changes(
     let plan_id = plan.as_ref().map(|plan| &plan.id);
     let (report, violations) = verify::verify_workloads_and_health_checks(context, plan_id).await?;
     after_rollback::note_unhealthy(context, &report, &violations);
-    let violated = violations.iter().map(|violation| violation.fact.clone()).collect();
-    // A full disk must not hide the report.
-    let _ = or_dbus_failed_error(losses::edit(context, |losses| {
-        losses.note_health_check(&report.missing, violated);
-    }));
     let mut poll = HealthPoll { report, violations, expected };
     if !poll.has_failed_before() {
         poll.report.failing.extend(failures_of_older_version(context)?.into_iter().map(Into::into));

@@ -17,12 +17,13 @@ use lockkeeper_core::{
 use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_stale::{self as stale, restarted};
 use lockkeeper_systemd::jobs::UnitJobOutcome;
+use lockkeeper_workloads::baseline::program::Comeback;
 use tracing::{info, warn};
 
 use crate::{
     context::ExecutorContext,
     error::WorkloadError,
-    workloads::{config_test, record_file},
+    workloads::{config_test, programs, record_file},
 };
 
 /// The total time allowed for restarting all stale services.
@@ -56,8 +57,28 @@ async fn scan_stale_services(
         .map(str::to_owned)
         .collect();
     let failures = config_test::failing_config_tests_of_units(context, &to_stop).await;
+    let endangered = find_endangered_programs(context, &facts).await?;
+    for unit in report.units.iter_mut().filter(|unit| unit.action == StaleUnitAction::Restart) {
+        if let Some(program) = endangered.get(&unit.name) {
+            unit.action = StaleUnitAction::Leave;
+            unit.why = format!("it may not start {program} again; restart it yourself");
+        }
+    }
     report.skip_restart_of_misconfigured(&failures);
     Ok((report, facts))
+}
+
+/// Returns, by service, a program that the service's restart would end, perhaps for good.
+async fn find_endangered_programs(
+    context: &ExecutorContext,
+    facts: &BTreeMap<String, ServiceRestartFacts>,
+) -> Result<BTreeMap<String, String>, WorkloadError> {
+    let services =
+        facts.iter().filter(|(_, facts)| !facts.spares_children).map(|(name, _)| name.clone());
+    let found =
+        programs::find_in_services(context, &services.collect::<Vec<_>>()).await?.into_iter();
+    let unlikely = found.filter(|program| program.comeback == Comeback::Unlikely);
+    Ok(unlikely.filter_map(|program| Some((program.service.clone()?, program.name()))).collect())
 }
 
 /// Determines whether a reboot is needed because a stale service cannot be restarted. A failed or
@@ -165,7 +186,8 @@ pub(crate) async fn restart_where_allowed(
     });
     let mut names: Vec<String> = allowed.map(|(name, _)| name.clone()).collect();
     let misconfigured = config_test::failing_config_tests_of_units(context, &names).await;
-    names.retain(|name| !misconfigured.contains_key(name));
+    let endangered = find_endangered_programs(context, &facts).await?;
+    names.retain(|name| !misconfigured.contains_key(name) && !endangered.contains_key(name));
     restart_units(context, &names, why).await
 }
 

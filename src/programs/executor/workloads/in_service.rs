@@ -18,7 +18,7 @@ use lockkeeper_workloads::{
 use tracing::warn;
 
 use super::{
-    checks, late_failures, losses,
+    checks, late_failures, losses, programs,
     service_memory::{load_memory, save_memory},
     still_down,
 };
@@ -42,6 +42,7 @@ pub(crate) async fn note_verified(context: &ExecutorContext) {
     let _guard = context.service_memory_lock.lock().await;
     let mut memory = load_memory(context);
     memory.verified = Some(clock::wall_clock_now());
+    programs::forget_delay(context);
     if let Err(error) = save_memory(context, &memory) {
         warn!("{}", format_error_chain(&error));
     }

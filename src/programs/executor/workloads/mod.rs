@@ -21,6 +21,7 @@ pub(crate) mod losses;
 pub mod network_probe;
 pub(super) mod observe;
 pub(crate) mod outlook;
+pub(crate) mod programs;
 pub(crate) mod record;
 pub(crate) mod record_file;
 pub(super) mod replaced_sockets;

@@ -1,14 +1,13 @@
 //! The `Workloads` method: predicts what would happen to each running workload if the node rebooted
 //! now.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use lockkeeper_containers::{self as containers, ContainerInventory};
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::{boot, clock};
 use lockkeeper_systemd::Systemd;
 use lockkeeper_workloads::{
-    baseline::ListedFact,
     boot::BootDependencyGraph,
     outlook::RebootOutlook,
     record::{Container, WorkloadRecord},
@@ -16,7 +15,7 @@ use lockkeeper_workloads::{
     supervisor::SUPERVISOR_UNIT_NAME as SUPERVISOR_UNIT,
 };
 
-use super::{checks, record::add_processes, supervisor, users};
+use super::{checks, losses, record::add_processes, supervisor, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     container_images::{rootless, survey::describe_image_upkeep},
@@ -41,6 +40,8 @@ pub(crate) async fn predict_all_workloads_after_reboot(
         }
     }
     users::predict_all_users_reboot_outlook(context, &mut outlook).await?;
+    let lost = losses::load(context).names().into_iter();
+    outlook.failing = lost.chain(outlook.failing).collect::<BTreeSet<_>>().into_iter().collect();
     outlook.checks = checks::currently_failing_health_checks(context).await;
     if outlook.blocking.is_empty()
         && outlook.workloads.iter().any(|row| row.name.starts_with("container "))
@@ -91,7 +92,7 @@ pub(crate) async fn predict_own_workloads_after_reboot(
         record
     };
     let mut outlook = RebootOutlook::predict(&record, &boot);
-    outlook.baseline = record.baseline.iter().map(ListedFact::from).collect();
+    outlook.add_baseline(&record.baseline);
     outlook.blocking.extend(engine_error);
     outlook.risks.extend(found.engine_warnings);
     let mut stopped = context.systemd.stopped_services().await?;

@@ -20,7 +20,8 @@ use tracing::{info, warn};
 
 pub(crate) use super::users::StepAfterRecordRefresh;
 use super::{
-    checks, edited_config::find_edited_file, losses, record_file, stopped_since_record, users,
+    checks, edited_config::find_edited_file, losses, programs, record_file, stopped_since_record,
+    users,
 };
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
@@ -52,6 +53,7 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
     for unit in record.units.iter().filter(|unit| unit.starter == Some(WorkloadStarter::Nobody)) {
         let _ = context.systemd.keep_unit_loaded(&unit.name).await;
     }
+    programs::forget_delay(context);
     disturbances::record_disks(context)?;
     losses::edit(context, Losses::begin_job)?;
     state_file::write_state_file(&context.record_file, &record)?;
@@ -97,7 +99,16 @@ pub(crate) async fn refresh_workload_record(
         if !due || record.boot_id != context.systemd.current_boot_id().await?.0 {
             return Ok(());
         }
-        let record = users::refresh_all_user_workload_records(context, record, next_step).await?;
+        let mut record =
+            users::refresh_all_user_workload_records(context, record, next_step).await?;
+        // After a reboot, a program that has finished could no longer be told from one that is lost.
+        let (now, taken) =
+            (processes::list_processes().map_err(WorkloadError::Processes)?, record.taken);
+        record.baseline.retain(|fact| {
+            fact.program().is_none_or(|program| {
+                program.runs_in(&now) || !program.may_have_finished(&now, taken)
+            })
+        });
         state_file::write_state_file(
             &context.record_file,
             &build_refreshed_workload_record(context, record, next_step).await?,

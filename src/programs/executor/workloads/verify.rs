@@ -15,7 +15,7 @@ use lockkeeper_core::{
 use lockkeeper_host::{accounts::UnixCredentials, clock, error_quote, node, processes};
 use lockkeeper_systemd::unit_failures::UnitFailure;
 use lockkeeper_workloads::{
-    baseline::BaselineFact,
+    baseline::{BaselineFact, program::Comeback},
     check,
     fail_fast::{FailureStreaks, LOADER_ERROR_LIMIT},
     record::{SystemdUnit, Units, WorkloadRecord},
@@ -32,15 +32,16 @@ use tracing::warn;
 
 use super::{
     attribution::{Attribution, SuspectPackageCache},
-    checks,
+    checks, losses,
     observe::observe_with_stop_reasons,
-    record_file,
+    programs, record_file,
     restore::workloads_to_start,
     resurrected, users,
 };
 use crate::{
     baseline::{self, BaselineReport, BaselineViolation},
     context::ExecutorContext,
+    conversions::or_dbus_failed_error,
     error::WorkloadError,
     snaps,
 };
@@ -87,10 +88,12 @@ pub async fn busy_workloads(context: &ExecutorContext) -> Result<Vec<String>, Wo
         containers::has_engine_access(user)
             || name.is_some_and(|name| matches_any_glob(&context.users, &name))
     };
-    let deployments =
-        processes::find_running_compose_deployments(may_delay).map_err(WorkloadError::Processes)?;
+    let mut others = programs::find_cron_jobs(context)?;
+    others.extend(
+        processes::find_running_compose_deployment(may_delay).map_err(WorkloadError::Processes)?,
+    );
     let jobs =
-        running_jobs::describe_jobs_delaying_update(&units, &deployments, clock::wall_clock_now());
+        running_jobs::describe_jobs_delaying_update(&units, &others, clock::wall_clock_now());
     Ok([jobs, snaps::describe_running_changes(context).await].concat())
 }
 
@@ -126,7 +129,7 @@ async fn starting_units_without_record(
 /// Compares the node's workloads with the record and runs the health checks. Without a record, new
 /// failures cannot be told from old ones, so only restart loops between two calls and failing
 /// health checks are reported.
-/// Also returns the facts of the baseline that do not hold.
+/// Also returns the facts of the baseline that do not hold, and notes what the cycle would lose if it ended now.
 pub(crate) async fn verify_workloads_and_health_checks(
     context: &ExecutorContext,
     plan: Option<&PlanId>,
@@ -175,6 +178,7 @@ pub(crate) async fn verify_workloads_and_health_checks(
         // A workload that is still starting may be the reason why the others fail.
         let mut state = context.baseline_state.lock().await;
         state.engines_to_repair.clear();
+        state.lacks_firewall = false;
         state.streaks = FailureStreaks::default();
     }
     let mut report = HealthReport {
@@ -188,6 +192,11 @@ pub(crate) async fn verify_workloads_and_health_checks(
     }
     append_journal_errors_to_failures(context, &mut report).await;
     report.details.workloads = workloads.unwrap_or_default();
+    let may_follow = |fact: &BaselineFact| {
+        fact.program().is_some_and(|program| program.comeback == Comeback::Likely)
+    };
+    report.details.lost =
+        baseline.lost.iter().filter(|fact| !may_follow(fact)).map(BaselineFact::name).collect();
     edited.retain(|name, _| report.details.workloads.contains(name));
     report.details.edited = edited.keys().cloned().collect();
     let edited = edited
@@ -200,6 +209,13 @@ pub(crate) async fn verify_workloads_and_health_checks(
             *text = text.clone().and(format!("; {clause}"));
         }
     }
+    let violated = baseline.violations.iter().map(|violation| violation.fact.clone());
+    let names: Vec<String> =
+        baseline.lost.iter().map(BaselineFact::name).chain(report.missing.clone()).collect();
+    // A full disk must not hide the report.
+    let _ = or_dbus_failed_error(losses::edit(context, |losses| {
+        losses.note_health_check(&names, violated.chain(baseline.lost).collect());
+    }));
     Ok((report, baseline.violations))
 }
 
@@ -403,7 +419,9 @@ pub async fn find_callers_and_jobs(
     let mut units = context.systemd.units_started_by_timers().await.unwrap_or_default();
     let waiting = &callers.waiting_units;
     units.retain(|name, _| !matches_any_glob(&context.ignore, name) && !waiting.contains(name));
-    let jobs = running_jobs::describe_jobs_delaying_reboot(units, &record, clock::wall_clock_now());
+    let cron = programs::find_cron_jobs(context).unwrap_or_default();
+    let jobs =
+        running_jobs::describe_jobs_delaying_reboot(units, &cron, &record, clock::wall_clock_now());
     Ok(Callers { jobs, ..callers })
 }
 

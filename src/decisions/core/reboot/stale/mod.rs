@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::action::StaleUnitAction;
+pub use self::{action::StaleUnitAction, special_units::hosts_other_workloads};
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
     glob::matches_any_glob,
@@ -55,6 +55,8 @@ pub struct ServiceRestartFacts {
     pub obstacle: Option<ServiceRestartObstacle>,
     /// Whether the unit file on disk has changed since systemd loaded it.
     pub outdated: bool,
+    /// Whether a stop leaves all processes but the main one running (`KillMode=process`).
+    pub spares_children: bool,
 }
 
 /// Why a service cannot be restarted.

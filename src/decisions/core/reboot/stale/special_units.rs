@@ -107,6 +107,12 @@ const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 4] = [
     ("systemd cannot restart it", &["*.scope", "*.slice", "*.mount", "*.swap", "*.socket"]),
 ];
 
+/// Returns whether the unit runs containers, machines, sessions or links, whose processes come and go with them.
+#[must_use]
+pub fn hosts_other_workloads(name: &str) -> bool {
+    matches!(find_builtin_restart_exception(name), Some((StaleUnitAction::Reboot, _)))
+}
+
 /// Returns the action and its reason if the unit is on one of the built-in lists.
 pub(super) fn find_builtin_restart_exception(
     name: &str,

@@ -1,0 +1,144 @@
+//! Finds the running jobs of cron, anacron and at, which an update waits for like those of timers.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::digest::encode_hex;
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    process::{Process, process_tree},
+    running_jobs::RunningJob,
+    unit::MAX_WAIT_FOR_JOB,
+};
+
+const SCHEDULERS: [&str; 4] = ["anacron", "atd", "cron", "crond"];
+/// A job that begins this soon after the scheduler's first start is an `@reboot` line, and need not end.
+const REBOOT_LINES: SignedDuration = SignedDuration::from_secs(3);
+/// A run that begins sooner after another is not waited for: the runs may overlap for ever, and it is soon repeated.
+const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_mins(15);
+
+/// When each job was seen to start, by a digest of its user and its command line, which may hold secrets.
+pub type JobStarts = BTreeMap<String, Vec<Timestamp>>;
+
+pub(crate) fn is_scheduler(process: &Process) -> bool {
+    SCHEDULERS.contains(&process.tool())
+}
+
+/// Returns the processes of each running job, parents first.
+pub(crate) fn job_trees(processes: &[Process]) -> Vec<Vec<&Process>> {
+    // atd gives up root's rights.
+    let is_trusted =
+        |process: &Process| process.is_root || process.unit.as_deref() == Some("atd.service");
+    let schedulers =
+        processes.iter().filter(|process| is_scheduler(process) && is_trusted(process));
+    let schedulers: BTreeMap<u32, &Process> =
+        schedulers.map(|process| (process.pid, process)).collect();
+    let is_job = |first: &&Process| {
+        let Some(parent) = schedulers.get(&first.parent).filter(|_| !is_scheduler(first)) else {
+            return false;
+        };
+        let is_reboot_line = match schedulers.get(&parent.parent) {
+            Some(daemon) => first.started.duration_since(daemon.started) <= REBOOT_LINES,
+            // The daemon has been restarted since.
+            None => first.has_started_with_boot(processes),
+        };
+        !(is_reboot_line && parent.tool().starts_with("cron"))
+    };
+    processes.iter().filter(is_job).map(|first| process_tree(first, processes)).collect()
+}
+
+/// Returns the jobs to wait for, each with its first process, and notes their `starts`.
+pub fn find_cron_jobs<'a>(
+    processes: &'a [Process],
+    starts: &mut JobStarts,
+    now: Timestamp,
+) -> Vec<(&'a Process, RunningJob)> {
+    let mut found = Vec::new();
+    for tree in job_trees(processes) {
+        // It may be waiting for this very cycle.
+        if tree.iter().any(|process| process.is_rebootctl()) {
+            continue;
+        }
+        let first = tree[0];
+        let key = encode_hex(&Sha256::digest(format!("{} {:?}", first.user, first.command)));
+        let seen = starts.entry(key.clone()).or_default();
+        // The kernel's boot time, from which the start is computed, varies by a second.
+        if seen.iter().all(|at| at.duration_since(first.started).abs() > REBOOT_LINES) {
+            seen.push(first.started);
+        }
+        let program = tree.iter().find(|process| !process.is_wrapper()).unwrap_or(&first);
+        let name = format!("the cron job {} of {}", program.program_path(), first.user);
+        found.push((key, first, RunningJob { name, started: first.started }));
+    }
+    found.retain(|(key, first, _)| {
+        let mut pauses = starts[key].iter().map(|at| first.started.duration_since(*at));
+        !pauses.any(|pause| REBOOT_LINES < pause && pause < SHORTEST_INTERVAL)
+    });
+    starts.retain(|_, seen| {
+        seen.retain(|at| now.duration_since(*at) < MAX_WAIT_FOR_JOB);
+        !seen.is_empty()
+    });
+    found.into_iter().map(|(_, first, job)| (first, job)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{processes_from_table, timestamp_at_second};
+
+    fn jobs_at(second: i64, command: &str, starts: &mut JobStarts) -> Vec<String> {
+        let processes = processes_from_table(&format!(
+            "10 1 10 5 - root cron.service /usr/sbin/cron
+             11 10 10 {second} fork root cron.service /usr/sbin/cron
+             12 11 12 {second} - ann cron.service /usr/bin/dash sh -c {command}
+             13 12 12 {second} - ann cron.service {command} --password secret"
+        ));
+        let found = find_cron_jobs(&processes, starts, timestamp_at_second(second + 20).unwrap());
+        found.into_iter().map(|(_, job)| job.name).collect()
+    }
+
+    #[test]
+    fn a_job_of_at_counts_although_atd_is_not_root() {
+        for (unit, count) in [("atd.service", 1), ("session-1.scope", 0)] {
+            let processes = processes_from_table(&format!(
+                "10 1 10 5 - daemon {unit} /usr/sbin/atd
+                 11 10 10 900 fork daemon {unit} /usr/sbin/atd
+                 12 11 10 900 - ann {unit} /opt/copy"
+            ));
+            let now = timestamp_at_second(950).unwrap();
+            assert_eq!(find_cron_jobs(&processes, &mut JobStarts::new(), now).len(), count);
+        }
+    }
+
+    #[test]
+    fn a_restart_of_cron_does_not_make_an_application_a_job() {
+        for (second, count) in [(6, 0), (3600, 1)] {
+            let processes = processes_from_table(&format!(
+                "10 1 10 3700 - root cron.service /usr/sbin/cron
+                 11 1 9 {second} fork root cron.service /usr/sbin/cron
+                 12 11 12 {second} - ann cron.service /opt/app"
+            ));
+            let now = timestamp_at_second(3800).unwrap();
+            assert_eq!(find_cron_jobs(&processes, &mut JobStarts::new(), now).len(), count);
+        }
+    }
+
+    #[test]
+    fn a_job_counts_unless_it_is_frequent_or_an_application_or_a_caller() {
+        for (seconds, command, counts) in [
+            (&[3600, 3601][..], "/opt/backup", true),
+            (&[3600, 7200], "/opt/backup", true),
+            (&[3600, 3660], "/opt/queue", false),
+            (&[3600, 3660, 3600], "/opt/copy", true),
+            (&[6], "/opt/app", false),
+            (&[3600], "/usr/bin/rebootctl", false),
+        ] {
+            let mut starts = JobStarts::new();
+            let mut looks: Vec<_> =
+                seconds.iter().map(|at| jobs_at(*at, command, &mut starts)).collect();
+            let expected = Vec::from_iter(counts.then(|| format!("the cron job {command} of ann")));
+            assert_eq!(looks.pop().unwrap(), expected, "{seconds:?} {command}");
+        }
+    }
+}
