@@ -3,8 +3,11 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use lockkeeper_api::executor::ExecutorProxy;
 use lockkeeper_config as config;
-use lockkeeper_core::reboot::stale::{StaleRestartMode, StaleRestartRules};
+use lockkeeper_core::reboot::stale::{
+    StaleRestartMode, StaleRestartRules, StaleUnit, StaleUnitAction,
+};
 use lockkeeper_stale::{
     self as stale,
     restarted::{self, RESTARTED_UNITS_PATH},
@@ -38,8 +41,28 @@ pub async fn show_stale_units(output: OutputFormat) -> Result<u8, CliError> {
     };
     // Only root can read the record of restarted services, just as only root sees all processes.
     let done = restarted::read_restarted_units(Path::new(RESTARTED_UNITS_PATH)).unwrap_or_default();
-    let systemd = Systemd::new(zbus::Connection::system().await?);
-    let inspection = stale::check_stale_processes(&systemd, &rules, &done).await;
-    let (report, _) = inspection.map_err(CliError::from_error)?;
+    let bus = zbus::Connection::system().await?;
+    let inspection = stale::check_stale_processes(&Systemd::new(bus.clone()), &rules, &done).await;
+    let (mut report, _) = inspection.map_err(CliError::from_error)?;
+    if report.units_with_action(StaleUnitAction::Restart).next().is_some() {
+        for left in find_units_left_by_executor(&bus).await.into_iter().flatten() {
+            if let Some(unit) = report
+                .units
+                .iter_mut()
+                .find(|unit| unit.name == left.name && unit.action == StaleUnitAction::Restart)
+            {
+                (unit.action, unit.why) = (left.action, left.why);
+            }
+        }
+    }
     output.print(&report, render::format_stale_process_report)
+}
+
+/// Only the executor knows the configuration tests and the programs that keep a service from being restarted. It
+/// answers only root.
+async fn find_units_left_by_executor(bus: &zbus::Connection) -> Option<Vec<StaleUnit>> {
+    let mut units =
+        ExecutorProxy::new(bus).await.ok()?.stale_services().await.ok()?.parse().ok()?.units;
+    units.retain(|unit| unit.action == StaleUnitAction::Leave);
+    Some(units)
 }
