@@ -240,32 +240,6 @@ impl HostCommand {
         })
     }
 
-    /// Runs the program and streams its standard output into `sink`. A non-zero exit status is an error.
-    pub async fn copy_output_to(mut self, sink: &mut impl io::Write) -> Result<(), CommandError> {
-        let line = self.shell_line();
-        let line = || command_line_for_error(&line);
-        let copy = async {
-            let mut child = self.inner.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-            let mut buffer = vec![0; 64 << 10];
-            while let Some(output) = &mut child.stdout
-                && let count @ 1.. = output.read(&mut buffer).await?
-            {
-                sink.write_all(&buffer[..count])?;
-            }
-            child.wait().await
-        };
-        let (result, program, limit) = (timeout(self.limit, copy).await, self.program, self.limit);
-        match result {
-            Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => {
-                let (status, stderr) = (status.to_string(), "its output is incomplete".to_owned());
-                Err(CommandError::Status { program, status, stderr, line: line() })
-            }
-            Ok(Err(source)) => Err(CommandError::Start { program, source }),
-            Err(_) => Err(CommandError::TimedOut { program, limit, line: line() }),
-        }
-    }
-
     /// Runs the program to completion so that it survives if this process dies, for work that must
     /// not be interrupted. It gets its own process group, and writes directly to `log` instead of a
     /// pipe that could break.

@@ -10,8 +10,6 @@ use super::{AptError, program};
 
 pub(super) const PRE_INVOKE: &str = "DPkg::Pre-Invoke::";
 pub(super) const POST_INVOKE: &str = "DPkg::Post-Invoke::";
-/// These hooks get the paths of the packages, and read only what is inside them.
-const CONTENT_READERS: [&str; 3] = ["dpkg-preconfigure", "apt-listchanges", "apt-listbugs"];
 
 /// The dpkg hooks in apt's configuration. Their output goes to the log. A failing hook does not
 /// abort anything, because the surrounding transaction has already begun and must be finished.
@@ -30,12 +28,6 @@ impl AptHooks {
             );
             String::new()
         }))
-    }
-
-    /// Returns whether a hook may look at the package files themselves, for example to check their digests.
-    pub(super) fn may_inspect_package_files(&self) -> bool {
-        hook_commands(&self.0, "DPkg::Pre-Install-Pkgs::")
-            .any(|command| !CONTENT_READERS.iter().any(|known| command.contains(known)))
     }
 
     /// Runs the hooks of one `kind`: [`PRE_INVOKE`] or [`POST_INVOKE`]. Each is a shell command line.

@@ -43,7 +43,6 @@ mod owners;
 mod pinned;
 pub(crate) mod program;
 pub mod reboot_flag;
-mod recompressed;
 mod refresh;
 mod release_info;
 pub mod release_upgrade;

@@ -267,6 +267,7 @@ async fn check_for_updates(
     layout: &SystemPathLayout,
     request: &SelectionCriteria,
 ) -> Result<ResolvedUpdates, AptError> {
+    repository::remove_recompressed_copies(layout)?;
     let mut rules = request.selection_rules(layout)?;
     let soaking = request.soaking_versions();
     let store = if let Some(ripe) = &soaking {

@@ -20,11 +20,11 @@ use lockkeeper_core::{
     },
 };
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
-use lockkeeper_packages::durable;
+use lockkeeper_packages::{durable, plans};
 use sha2::{Digest, Sha256};
 
 use super::{
-    AptError, apt_get, control, installed, program, recompressed, removals,
+    AptError, apt_get, control, installed, program, removals,
     simulation::{self, Simulation},
 };
 
@@ -127,25 +127,6 @@ fn deb_name(package: &PackageChange) -> String {
     format!("{}_{}.deb", package.name, package.arch)
 }
 
-/// The file from which a package is installed.
-pub(crate) struct DebFile {
-    /// Relative to the repository.
-    pub path: PathBuf,
-    sha256: String,
-    size: u64,
-}
-
-impl DebFile {
-    /// Chooses the package's recompressed copy in the repository `dir`, or else the original.
-    pub(crate) fn choose(dir: &Path, package: &PackageChange) -> Self {
-        let path = deb_path(Path::new(""), package);
-        match recompressed::verify_copy(&dir.join(&path)) {
-            Some((sha256, size)) => Self { path: recompressed::copy_path(&path), sha256, size },
-            None => Self { path, sha256: package.sha256.clone(), size: package.size },
-        }
-    }
-}
-
 /// Verifies the size and SHA-256 of every .deb in a repository.
 pub async fn verify_debs(repository: &LocalRepository) -> Result<(), AptError> {
     let owned = repository.clone();
@@ -181,13 +162,12 @@ pub async fn build_local_repository_index(
     let LocalRepository { id, dir, packages, .. } = repository;
     let mut index = String::new();
     for package in packages {
-        let file = DebFile::choose(dir, package);
         let control = program::noninteractive_command(layout, "dpkg-deb")
             .arg("-f")
-            .arg(dir.join(&file.path))
+            .arg(deb_path(dir, package))
             .output()
             .await?;
-        index.push_str(&render_index_entry(id, package, &control, &file)?);
+        index.push_str(&render_index_entry(id, package, &control)?);
     }
     durable::write_world_readable_file(&dir.join("Packages"), &index)?;
     durable::write_world_readable_file(
@@ -294,13 +274,13 @@ pub(crate) async fn simulate_local_repository_install(
 /// Deletes a plan's stage and the data saved for its rollback. The plan's JSON documents stay.
 pub fn clear_stage_and_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), AptError> {
     clear_staged_packages(layout, id)?;
-    lockkeeper_packages::plans::discard_rollback(layout, id)
+    plans::discard_rollback(layout, id)
 }
 
 /// Deletes a plan's stage, but keeps the packages saved for its rollback. The reference to the file
 /// system snapshot is dropped, because a later rollback to it would lose all data written since.
 pub fn clear_staged_packages(layout: &SystemPathLayout, id: &PlanId) -> Result<(), AptError> {
-    lockkeeper_packages::plans::unmark_staged(layout, id)?;
+    plans::unmark_staged(layout, id)?;
     let dir = layout.plan_dir(id);
     let parts = [
         "snapshot.json",
@@ -317,12 +297,22 @@ pub fn clear_staged_packages(layout: &SystemPathLayout, id: &PlanId) -> Result<(
     parts.iter().try_for_each(|part| durable::remove_file_or_dir(&dir.join(part)))
 }
 
+/// Deletes the recompressed copies of packages that lockkeeper 0.4 has staged. A transaction that it has begun may
+/// still read them.
+pub(crate) fn remove_recompressed_copies(layout: &SystemPathLayout) -> Result<(), AptError> {
+    for id in plans::list_package_plans(layout)? {
+        if !plans::is_transaction_under_way(layout, &id).unwrap_or(true) {
+            durable::remove_file_or_dir(&layout.plan_dir(&id).join("debs/zstd"))?;
+        }
+    }
+    Ok(())
+}
+
 /// Renders a package's entry in `Packages`: its control data, plus the file name, size and digest.
 fn render_index_entry(
     id: &PlanId,
     package: &PackageChange,
     control: &str,
-    DebFile { path, sha256, size }: &DebFile,
 ) -> Result<String, AptError> {
     let expected = (package.name.as_str(), package.arch.as_str(), package.to.as_str());
     if control::stanza_name_arch_version(control) != Some(expected) {
@@ -330,8 +320,9 @@ fn render_index_entry(
             format!("{} contains a different package than the plan specifies", deb_name(package));
         return Err(AptError::Damaged { id: id.clone(), why });
     }
-    let (control, path) = (control.trim_end(), path.display());
-    Ok(format!("{control}\nFilename: {path}\nSize: {size}\nSHA256: {sha256}\n\n"))
+    let (control, name) = (control.trim_end(), deb_name(package));
+    let PackageChange { size, sha256, .. } = package;
+    Ok(format!("{control}\nFilename: debs/{name}\nSize: {size}\nSHA256: {sha256}\n\n"))
 }
 
 pub(super) fn render_release_file(suite: &str, index: &str) -> String {
@@ -405,12 +396,11 @@ mod tests {
     fn an_index_entry_carries_the_plans_digest_and_refuses_another_package() {
         let plan = sample_plan();
         let control = "Package: a\nArchitecture: all\nVersion: 1\nDescription: x\n y\n";
-        let file = DebFile::choose(Path::new("/nonexistent"), &plan.packages[0]);
-        let entry = render_index_entry(&plan.id, &plan.packages[0], control, &file).unwrap();
+        let entry = render_index_entry(&plan.id, &plan.packages[0], control).unwrap();
         let expected = format!("Filename: debs/a_all.deb\nSize: 7\nSHA256: {}\n\n", "0".repeat(64));
         assert!(entry.starts_with(control.trim_end()) && entry.ends_with(&expected), "{entry}");
         let other = control.replace("Version: 1", "Version: 3");
-        let error = render_index_entry(&plan.id, &plan.packages[0], &other, &file).unwrap_err();
+        let error = render_index_entry(&plan.id, &plan.packages[0], &other).unwrap_err();
         assert!(matches!(error, AptError::Damaged { .. }), "{error:?}");
     }
 }

@@ -10,7 +10,7 @@ use lockkeeper_packages::{plans, refusal::SimulationDifference};
 use super::{
     AptError,
     download::download_packages,
-    installed, recompressed,
+    installed,
     repository::{self, LocalRepository},
     saved_packages,
     simulation::{SimulatedInstall, Simulation, is_apt_name_for},
@@ -43,13 +43,6 @@ pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), Ap
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;
     stage.sync_to_disk()?;
-    if rollback_shortage.is_none()
-        && recompressed::are_copies_harmless(layout, plan, saved_bytes).await
-    {
-        for package in &plan.packages {
-            recompressed::make_copy(layout, &repository::deb_path(stage.dir(), package)).await;
-        }
-    }
     match rollback_shortage {
         Some(shortage) => {
             let why = space::describe_rollback_shortage(layout, &shortage).await;

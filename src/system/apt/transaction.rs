@@ -21,7 +21,7 @@ use super::{
     exact::{WriteWatcher, capture},
     installed,
     locks::{self, DailyLock},
-    log_errors, recompressed,
+    log_errors,
     repair::{self, DpkgState},
     repository::{self, LocalRepository},
     rollback,
@@ -63,7 +63,6 @@ pub async fn prepare_installation(
         Ok(lock) => lock,
         Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
     };
-    recompressed::discard_harmful_copies(layout, &plan).await?;
     let mut watcher = capture::record_file_changes_before_retry(layout, id)?;
     let log = TransactionLog::open(layout.plan_dir(id).join("apply.log"))?;
     if repair::has_unfinished_dpkg_work(layout).await? {

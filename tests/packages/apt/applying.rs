@@ -1,7 +1,7 @@
 //! Tests that an apt transaction installs exactly the staged packages, whatever has changed since
 //! staging.
 
-use std::{fs, io::Read as _, time::Duration};
+use std::{fs, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_apt::{repository, transaction};
@@ -22,7 +22,7 @@ use lockkeeper_packages::{
 use super::{
     apply,
     archive::{Archive, Package, readable_temp_dir, run},
-    check_and_stage, check_for_plan, failure_reason, refusal_reason, roll_back,
+    check_and_stage, check_for_plan, failure_reason, file_names, refusal_reason, roll_back,
     system::System,
     system_with_updates, wait_until,
 };
@@ -126,60 +126,22 @@ async fn apt_refuses_a_deb_that_is_tampered_with_after_verification() {
 }
 
 #[tokio::test]
-async fn an_xz_package_is_installed_from_its_zstd_copy_if_that_is_intact() {
-    let names = ["cut", "intact", "lost", "plain", "unfinished"];
-    let archive = Archive::with(&names.map(|name| Package::new(name, "1")));
-    let system = System::with(&archive, &names);
-    let content = |name: &str| name.repeat(100_000);
-    archive.publish(&names.map(|name| {
-        let package =
-            Package::new(name, "2").file(&format!("opt/{name}"), content(name).as_bytes());
-        if name == "plain" { package } else { package.compressed_with_xz() }
-    }));
-    let plan = check_and_stage(&system).await;
-    let copies = system.layout.plan_dir(&plan.id).join("debs/zstd");
-    let whole = fs::read(copies.join("cut_all.deb")).unwrap();
-    fs::write(copies.join("cut_all.deb"), &whole[..whole.len() - 9]).unwrap();
-    fs::remove_file(copies.join("lost_all.deb")).unwrap();
-    fs::write(copies.join("unfinished_all.sha256"), "").unwrap();
-    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
-    let index = repository::read_staged_packages_index(&system.layout, &plan.id).unwrap();
-    for name in names {
-        assert_eq!(
-            index.contains(&format!("debs/zstd/{name}_all.deb")),
-            name == "intact",
-            "{index}"
-        );
-        assert!(system.read(&format!("opt/{name}")) == content(name), "{name}");
-    }
-    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
-    assert!(!system.root().join("opt/intact").exists());
-}
-
-#[tokio::test]
-async fn a_hook_that_checks_digests_gets_the_archives_own_file() {
+async fn dpkg_gets_the_archives_own_file_and_recompressed_copies_are_deleted() {
     let archive = Archive::with(&[Package::new("app", "1")]);
     let system = System::with(&archive, &["app"]);
     archive.publish(&[Package::new("app", "2").compressed_with_xz()]);
     let plan = check_and_stage(&system).await;
-    assert!(system.layout.plan_dir(&plan.id).join("debs/zstd/app_all.deb").exists());
+    let debs = system.layout.plan_dir(&plan.id).join("debs");
+    assert_eq!(file_names(&debs), ["app_all.deb"]);
+
+    // As lockkeeper 0.4 has left it.
+    fs::create_dir(debs.join("zstd")).unwrap();
+    fs::write(debs.join("zstd/app_all.deb"), "another file").unwrap();
+    assert_eq!(check_and_stage(&system).await.id, plan.id);
+    assert_eq!(file_names(&debs), ["app_all.deb"]);
+
     let hook = format!("xargs sha256sum | grep -q {}", plan.packages[0].sha256);
     system.write("etc/apt/apt.conf.d/approved", &format!("DPkg::Pre-Install-Pkgs:: \"{hook}\";\n"));
-    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
-}
-
-#[tokio::test]
-async fn a_copy_that_grows_far_beyond_its_original_is_given_up() {
-    let archive = Archive::with(&[Package::new("app", "1")]);
-    let system = System::with(&archive, &["app"]);
-    // xz finds the repetitions, and zstd's window is too small for them.
-    let mut noise = vec![0; 600_000];
-    fs::File::open("/dev/urandom").unwrap().read_exact(&mut noise).unwrap();
-    archive.publish(&[Package::new("app", "2")
-        .file("opt/app", &noise.repeat(10))
-        .compressed_with_xz()]);
-    let plan = check_and_stage(&system).await;
-    assert!(!system.layout.plan_dir(&plan.id).join("debs/zstd/app_all.deb").exists());
     assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 }
 

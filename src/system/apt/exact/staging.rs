@@ -9,7 +9,7 @@ use lockkeeper_packages::PackageError;
 
 use super::manifest::{ManifestMoment, PathsByPackage};
 use crate::{
-    exact::paths::percent_encode_bytes, program::noninteractive_command, repository::DebFile,
+    exact::paths::percent_encode_bytes, program::noninteractive_command, repository::deb_path,
 };
 
 /// Returns whether a plan has a staging manifest, which older versions of lockkeeper did not write.
@@ -24,7 +24,7 @@ pub async fn list_paths_in_staged_debs(
 ) -> Result<PathsByPackage, PackageError> {
     let (mut shipped, dir) = (PathsByPackage::new(), layout.plan_dir(&plan.id));
     for package in &plan.packages {
-        let deb = dir.join(DebFile::choose(&dir, package).path);
+        let deb = deb_path(&dir, package);
         shipped
             .entry(package.name.clone())
             .or_default()
