@@ -13,8 +13,11 @@ use crate::{
 };
 
 const SCHEDULERS: [&str; 4] = ["anacron", "atd", "cron", "crond"];
-/// A job that begins this soon after the scheduler's first start is an `@reboot` line, and need not end.
-const REBOOT_LINES: SignedDuration = SignedDuration::from_secs(3);
+/// cron forks for its `@reboot` lines at once, and they need not end. It begins a timed job one second after a
+/// full minute, and so never sooner than this after its own start.
+const FIRST_TIMED_JOB: SignedDuration = SignedDuration::from_secs(2);
+/// The kernel's boot time, from which the start of a process is computed, varies by a second.
+const SAME_START: SignedDuration = SignedDuration::from_secs(3);
 /// A run that begins sooner after another is not waited for: the runs may overlap for ever, and it is soon repeated.
 const SHORTEST_INTERVAL: SignedDuration = SignedDuration::from_mins(15);
 
@@ -39,7 +42,7 @@ pub(crate) fn job_trees(processes: &[Process]) -> Vec<Vec<&Process>> {
             return false;
         };
         let is_reboot_line = match schedulers.get(&parent.parent) {
-            Some(daemon) => first.started.duration_since(daemon.started) <= REBOOT_LINES,
+            Some(daemon) => parent.started.duration_since(daemon.started) < FIRST_TIMED_JOB,
             // The daemon has been restarted since.
             None => first.has_started_with_boot(processes),
         };
@@ -63,8 +66,7 @@ pub fn find_cron_jobs<'a>(
         let first = tree[0];
         let key = encode_hex(&Sha256::digest(format!("{} {:?}", first.user, first.command)));
         let seen = starts.entry(key.clone()).or_default();
-        // The kernel's boot time, from which the start is computed, varies by a second.
-        if seen.iter().all(|at| at.duration_since(first.started).abs() > REBOOT_LINES) {
+        if seen.iter().all(|at| at.duration_since(first.started).abs() > SAME_START) {
             seen.push(first.started);
         }
         let program = tree.iter().find(|process| !process.is_wrapper()).unwrap_or(&first);
@@ -73,7 +75,7 @@ pub fn find_cron_jobs<'a>(
     }
     found.retain(|(key, first, _)| {
         let mut pauses = starts[key].iter().map(|at| first.started.duration_since(*at));
-        !pauses.any(|pause| REBOOT_LINES < pause && pause < SHORTEST_INTERVAL)
+        !pauses.any(|pause| SAME_START < pause && pause < SHORTEST_INTERVAL)
     });
     starts.retain(|_, seen| {
         seen.retain(|at| now.duration_since(*at) < MAX_WAIT_FOR_JOB);
@@ -132,6 +134,7 @@ mod tests {
             (&[3600, 3660], "/opt/queue", false),
             (&[3600, 3660, 3600], "/opt/copy", true),
             (&[6], "/opt/app", false),
+            (&[7], "/opt/backup", true),
             (&[3600], "/usr/bin/rebootctl", false),
         ] {
             let mut starts = JobStarts::new();
