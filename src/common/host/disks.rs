@@ -2,21 +2,19 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use rustix::{fs::statvfs, io::Errno};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     layout::SystemPathLayout,
     mounts::{Mount, parse_mount_table},
+    room::Room,
 };
 
 /// A question to a network file system may hang.
 const LOCAL_TYPES: [&str; 9] =
     ["btrfs", "ext2", "ext3", "ext4", "f2fs", "tmpfs", "vfat", "xfs", "zfs"];
 const SYSTEM_DIRS: [&str; 7] = ["/boot", "/etc", "/opt", "/srv", "/tmp", "/usr", "/var"];
-/// A file system is exhausted if it has less than this left, and less than a twentieth. A program that
-/// fails to write often removes its partial file, so exactly nothing is rarely left.
-const FEW_BYTES: u64 = 32 << 20;
 const FEW_INODES: u64 = 100;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,12 +51,10 @@ fn measure_disk(layout: &SystemPathLayout, mount: &Mount) -> Option<DiskState> {
     {
         return Some(DiskState { errors: u64::MAX, ..DiskState::default() });
     }
-    let stat = statvfs(&mount.mount_point).ok()?;
-    let is_exhausted = |left: u64, all: u64, few| !is_read_only && left < few && left < all / 20;
-    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    let room = Room::measure(&mount.mount_point).ok()?;
     Some(DiskState {
-        is_full: is_exhausted(bytes(stat.f_bavail), bytes(stat.f_blocks), FEW_BYTES),
-        lacks_inodes: is_exhausted(stat.f_favail, stat.f_files, FEW_INODES),
+        is_full: !is_read_only && room.is_full(),
+        lacks_inodes: !is_read_only && room.inodes < FEW_INODES.min(room.reserve_inodes),
         is_read_only,
         errors: count_errors(layout, mount).unwrap_or_default(),
     })

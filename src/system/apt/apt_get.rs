@@ -2,14 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
-use lockkeeper_packages::durable;
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout, room::Room};
+use lockkeeper_packages::{durable, file_system::UsedSpace};
 
 use super::{AptError, config_path, program::noninteractive_command, sources};
 
 /// How long apt waits for dpkg's lock, in seconds. This only covers a race: the long wait for other
 /// package managers is in [`super::locks`].
 const DPKG_LOCK_TIMEOUT_SECS: u32 = 120;
+/// The most that apt's cache is larger than the compressed lists.
+const CACHE_BYTES_PER_LIST_BYTE: u64 = 3;
 
 /// Returns an apt command that reads the configuration `file`, if it exists. Later options override
 /// the file.
@@ -60,7 +62,7 @@ pub fn apt_command_with_private_lists(layout: &SystemPathLayout, name: &str) -> 
         &[
             ("Dir::State::Lists", usable_package_lists_dir(layout).display().to_string()),
             ("Dir::Cache::Archives", layout.empty_archives_dir().display().to_string()),
-            ("Dir::Cache::pkgcache", layout.apt_cache_path().display().to_string()),
+            ("Dir::Cache::pkgcache", private_cache_option(layout)),
             // We run unattended, so refuse unsigned repositories unless the source itself is marked
             // as trusted.
             ("Acquire::AllowInsecureRepositories", "false".to_owned()),
@@ -74,6 +76,20 @@ pub fn apt_command_with_private_lists(layout: &SystemPathLayout, name: &str) -> 
             ("APT::Get::AutomaticRemove", "false".to_owned()),
         ],
     )
+}
+
+/// Returns the path of apt's cache of the private lists, or nothing if it would fill the disk. apt then parses the
+/// lists in each call.
+fn private_cache_option(layout: &SystemPathLayout) -> String {
+    let path = layout.apt_cache_path();
+    let has_room = |room: Room| {
+        let size = UsedSpace::of(&layout.package_lists_dir()).bytes * CACHE_BYTES_PER_LIST_BYTE;
+        room.bytes.saturating_sub(size) >= room.floor_bytes
+    };
+    if path.exists() || Room::measure(&path).is_ok_and(has_room) {
+        return path.display().to_string();
+    }
+    String::new()
 }
 
 /// Returns an apt command whose only source is the staged repository in `plan_dir`.

@@ -11,6 +11,7 @@
 //!   database afterwards.
 
 pub mod apt_get;
+mod batches;
 mod broken_sources;
 pub(crate) mod changelog;
 pub mod channel_packages;
@@ -23,6 +24,7 @@ mod download;
 mod duplicate_versions;
 mod etckeeper;
 pub mod exact;
+mod footprint;
 pub(crate) mod hidden;
 mod hints;
 mod hooks;

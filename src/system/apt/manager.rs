@@ -116,7 +116,7 @@ impl PackageManager for Apt<'_> {
         id: &'a PlanId,
         choice: SnapshotBackend,
     ) -> PackageFuture<'a, ()> {
-        let room = async |plan: &Plan| space::ensure_space_with_snapshot(self.layout, plan).await;
+        let room = async |plan: &Plan| space::make_room_for_snapshot(self.layout, plan).await;
         self.with_cache_cleanup(lockkeeper_snapshots::arrange_pre_install_snapshot(
             self.layout,
             id,
@@ -301,6 +301,9 @@ async fn check_for_updates(
     let mut found =
         resolve::resolve_plan(layout, &rules, request, policy_with_stale.clone()).await?;
     found.digest_of_pins = digest_of_pins;
+    if let Some(plan) = &found.plan {
+        space::discard_outdated_stage(layout, plan).await?;
+    }
     let Some(store) = store else { return Ok(found) };
     if let Some(plan) = &mut found.plan {
         store.restore_origins(plan);

@@ -7,7 +7,7 @@ use lockkeeper_core::{
         forward_only::{is_grub, is_shim},
         kept_back::{KeepBackCode, KeepBackReason},
         named::NamedPackages,
-        plan::Plan,
+        plan::{PackageChange, Plan},
     },
 };
 use lockkeeper_host::layout::SystemPathLayout;
@@ -25,6 +25,20 @@ fn refusal(message: String) -> AptError {
     AptError::Failed { operation: "choosing the named packages", message }
 }
 
+/// Fails if one of the `named` packages has an update that is not in the plan.
+pub(super) fn refuse_if_kept_back(
+    named: &NamedPackages,
+    found: &ResolvedUpdates,
+) -> Result<(), AptError> {
+    let planned = || found.plan.iter().flat_map(|plan| &plan.packages);
+    let kept = found.kept_back.iter().find(|kept| {
+        named.packages.contains(&kept.name) && planned().all(|package| package.name != kept.name)
+    });
+    kept.map_or(Ok(()), |kept| {
+        Err(refusal(format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)))
+    })
+}
+
 /// Keeps the updates of `names` in `found`, with what they need. The result is a part of the plan that
 /// the machine's rules allow. Fails if the rules keep one of the named updates back.
 pub(super) async fn keep_only_named(
@@ -40,55 +54,18 @@ pub(super) async fn keep_only_named(
     }
     let planned = || found.plan.iter().flat_map(|plan| &plan.packages);
     let mut kept_back = found.kept_back.clone();
-    if let Some(kept) = kept_back.iter().find(|kept| {
-        wanted.contains(&kept.name) && planned().all(|package| package.name != kept.name)
-    }) {
-        return Err(refusal(format!(
-            "{} {} is kept back: {}",
-            kept.name, kept.version, kept.why.text
-        )));
-    }
+    refuse_if_kept_back(&matched, &found)?;
     let Some(whole) = &found.plan else {
         return Ok(ResolvedUpdates { named: Some(matched), ..found });
     };
     // A new shim may refuse to start the installed GRUB.
     let has_shim =
         planned().any(|package| is_shim(&package.name) && wanted.contains(&package.name));
-    let specs: Vec<String> = planned()
+    let requested: Vec<PackageChange> = planned()
         .filter(|package| wanted.contains(&package.name) || (has_shim && is_grub(&package.name)))
-        .map(name_arch_version_spec)
+        .cloned()
         .collect();
-    let mut plan = None;
-    if !specs.is_empty() {
-        let command: Vec<&str> =
-            ["install", "--"].into_iter().chain(specs.iter().map(String::as_str)).collect();
-        let needed =
-            simulate_apt_get(layout, &command, phased, VersionVisibility::WithoutHidden).await?;
-        let packages: Vec<_> = planned()
-            .filter(|package| {
-                needed.installs.iter().any(|install| {
-                    (&install.name, &install.arch, &install.to)
-                        == (&package.name, &package.arch, &package.to)
-                })
-            })
-            .cloned()
-            .collect();
-        let removes: Vec<_> = whole
-            .removes
-            .iter()
-            .filter(|removal| {
-                needed
-                    .removes
-                    .iter()
-                    .any(|name| is_apt_name_for(name, &removal.name, &removal.arch))
-            })
-            .cloned()
-            .collect();
-        if (packages.len(), removes.len()) != (needed.installs.len(), needed.removes.len()) {
-            return Err(refusal("they cannot be installed without the other updates".to_owned()));
-        }
-        plan = Plan::new(packages).map(|plan| plan.with_removals(removes));
-    }
+    let plan = part_of_plan(layout, whole, &requested, phased).await?;
     let why = KeepBackReason::new(KeepBackCode::NotRequested, "an urgent fix goes first");
     let is_planned = |name: &str| {
         plan.iter().flat_map(|plan| &plan.packages).any(|package| package.name == name)
@@ -100,4 +77,35 @@ pub(super) async fn keep_only_named(
         matched.add_plan(plan);
     }
     Ok(ResolvedUpdates { plan, kept_back, named: Some(matched), ..ResolvedUpdates::default() })
+}
+
+/// Returns the part of `whole` that apt needs to install `wanted`. Fails if apt would change anything else.
+pub(super) async fn part_of_plan(
+    layout: &SystemPathLayout,
+    whole: &Plan,
+    wanted: &[PackageChange],
+    phased: PhasedUpdatePolicy,
+) -> Result<Option<Plan>, AptError> {
+    if wanted.is_empty() {
+        return Ok(None);
+    }
+    let specs: Vec<String> = wanted.iter().map(name_arch_version_spec).collect();
+    let command: Vec<&str> =
+        ["install", "--"].into_iter().chain(specs.iter().map(String::as_str)).collect();
+    let needed =
+        simulate_apt_get(layout, &command, phased, VersionVisibility::WithoutHidden).await?;
+    let (mut packages, mut removes) = (whole.packages.clone(), whole.removes.clone());
+    packages.retain(|package| {
+        needed.installs.iter().any(|install| {
+            (&install.name, &install.arch, &install.to)
+                == (&package.name, &package.arch, &package.to)
+        })
+    });
+    removes.retain(|removal| {
+        needed.removes.iter().any(|name| is_apt_name_for(name, &removal.name, &removal.arch))
+    });
+    if (packages.len(), removes.len()) != (needed.installs.len(), needed.removes.len()) {
+        return Err(refusal("they cannot be installed without the other updates".to_owned()));
+    }
+    Ok(Plan::new(packages).map(|plan| plan.with_removals(removes)))
 }

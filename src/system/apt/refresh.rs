@@ -10,7 +10,7 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     mounts::mount_point,
 };
-use lockkeeper_packages::durable;
+use lockkeeper_packages::{durable, file_system::measure_room};
 
 use super::{
     AptError, apt_get,
@@ -30,6 +30,10 @@ const APT_GET_UPDATE_TIMEOUT: Duration = Duration::from_secs(12 * 60);
 pub(super) async fn refresh_private_apt_lists(
     layout: &SystemPathLayout,
 ) -> Result<Vec<IndexTarget>, AptError> {
+    // New lists are written beside the old ones.
+    if measure_room(layout.state_dir())?.is_full() {
+        return Err(AptError::Full { mount: mount_point(layout.state_dir()) });
+    }
     for dir in [layout.package_lists_dir(), layout.empty_archives_dir()] {
         durable::create_dir(&dir)?;
     }

@@ -18,7 +18,7 @@ use lockkeeper_packages::{ResolvedUpdates, SelectionCriteria};
 use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 
 use super::{
-    AptError, broken_sources,
+    AptError, batches, broken_sources,
     kept_back::reasons,
     named,
     releases::PolicyTable,
@@ -26,14 +26,13 @@ use super::{
     search::{UpgradeSearch, find_download},
     simulation::{SimulatedInstall, Simulation},
     source_packages::SourcePackages,
-    space,
     uris::{self, PackageDownload},
 };
 use crate::{kernel_modules, releases, unused};
 
-/// Resolves the plan that the private lists and `rules` allow, limited to the packages that fit on
+/// Resolves the plan that the private lists and `rules` allow, or its first batch if it does not fit on
 /// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
-/// release requests it. If plans without a rollback are refused, the rollback must fit on disk too.
+/// release requests it.
 ///
 /// `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
 /// sources were hidden.
@@ -105,37 +104,20 @@ async fn resolve_under_rules(
     } else {
         request.packages.phased
     };
-    let (only, without_rollback) =
-        (&request.only, request.packages.policy_if_rollback_impossible());
+    let only = &request.only;
     let cleanup = Some(request.packages.remove_unused).filter(|policy| {
         *policy != UnusedPolicy::None && only.is_empty() && request.release.is_none()
     });
     let mut search = UpgradeSearch::begin(layout, rules, phased, policy_with_stale).await?;
-    // Dropping one package may also drop its dependents and free enough space, so start by dropping
-    // only one.
-    let mut max_dropped = 1;
-    let plan = loop {
-        search.resolve_until_allowed().await?;
-        let mut proposal = search.proposal.clone();
-        if let Some(policy) = cleanup.filter(|_| !proposal.installs.is_empty()) {
-            match unused::find_unused_packages(&search, policy).await {
-                Ok(names) => proposal.removes.extend(names),
-                Err(error) => {
-                    tracing::warn!("unused packages stay: {}", format_error_chain(&error));
-                }
-            }
+    search.resolve_until_allowed().await?;
+    let mut proposal = search.proposal.clone();
+    if let Some(policy) = cleanup.filter(|_| !proposal.installs.is_empty()) {
+        match unused::find_unused_packages(&search, policy).await {
+            Ok(names) => proposal.removes.extend(names),
+            Err(error) => tracing::warn!("unused packages stay: {}", format_error_chain(&error)),
         }
-        let plan = plan_from_simulation(layout, &proposal).await?;
-        let Some(wanted) = &plan else { break plan };
-        let dropped =
-            space::select_packages_to_drop(layout, wanted, without_rollback, max_dropped).await?;
-        if dropped.is_empty() {
-            break plan;
-        }
-        search.drop_packages(dropped)?;
-        search.simulate_again().await?;
-        max_dropped *= 2;
-    };
+    }
+    let plan = plan_from_simulation(layout, &proposal).await?;
     let too_young = search.refused.iter().filter_map(|((name, arch, version), why)| {
         YoungVersion::from_rejection(name, arch, version, &why.code)
     });
@@ -148,13 +130,16 @@ async fn resolve_under_rules(
     } else {
         warn_of_missing_archives(layout, rules, plan.is_none()).await?
     };
-    let found = ResolvedUpdates { plan, kept_back, too_young, warnings, ..Default::default() };
-    if only.is_empty() {
-        return Ok(found);
+    let mut found = ResolvedUpdates { plan, kept_back, too_young, warnings, ..Default::default() };
+    if found.plan.is_some() {
+        search.write_constraints().await?;
     }
-    // This also writes the constraints, if no version has been rejected.
-    search.simulate_again().await?;
-    named::keep_only_named(layout, found, only, phased).await
+    if !only.is_empty() {
+        found = named::keep_only_named(layout, found, only, phased).await?;
+    }
+    let found = batches::keep_first_batch(layout, found, request, phased).await?;
+    found.named.iter().try_for_each(|named| named::refuse_if_kept_back(named, &found))?;
+    Ok(found)
 }
 
 async fn plan_from_simulation(

@@ -6,14 +6,14 @@
 
 use lockkeeper_core::{
     error::format_error_chain,
-    packages::plan::{PackageChange, PackageRemoval, Plan, PlanId},
+    packages::plan::{PackageChange, Plan, PlanId},
 };
 use lockkeeper_host::{
     command::{self, HostCommand},
     layout::SystemPathLayout,
 };
 use lockkeeper_packages::{
-    durable,
+    durable, file_system,
     plans::{self, TransactionDirection},
     rollback_plan::{RestoreMethod, RollbackEntry, RollbackPlan},
 };
@@ -21,6 +21,7 @@ use lockkeeper_packages::{
 use super::{
     AptError, apt_get, control,
     exact::{PackageRebuilder, capture, staging},
+    footprint::{Footprint, Steps},
     installed::{self, DpkgPackage},
     removals,
     repository::{self, LocalRepository},
@@ -29,31 +30,6 @@ use super::{
 
 /// The subcommand of `lockkeeper-executor` that runs [`save_previous_versions_in_process`] for a plan.
 pub const SAVE_PREVIOUS_VERSIONS_SUBCOMMAND: &str = "save-packages";
-
-/// Estimates the size in bytes of a package's saved previous version.
-#[must_use]
-pub(crate) fn estimate_package_bytes(installed: &[DpkgPackage], package: &PackageChange) -> u64 {
-    installed::find_dpkg_entry_for_change(installed, package)
-        .filter(|current| !current.is_absent())
-        .map_or(0, |current| current.bytes)
-}
-
-/// Estimates the size in bytes of all data saved for a plan's rollback, including the copy of
-/// `/etc`.
-pub async fn estimate_rollback_bytes(
-    layout: &SystemPathLayout,
-    plan: &Plan,
-) -> Result<u64, AptError> {
-    let installed = installed::query_dpkg_packages(layout).await?;
-    let removed: Vec<PackageChange> =
-        plan.removes.iter().map(PackageRemoval::reinstall_change).collect();
-    let packages = plan
-        .packages
-        .iter()
-        .chain(&removed)
-        .map(|package| estimate_package_bytes(&installed, package));
-    Ok(packages.fold(capture::measure_configuration(layout)?.0, u64::saturating_add))
-}
 
 /// Durably saves the previous versions of a plan's packages. A package that cannot be saved is
 /// recorded with the reason, and is not an error.
@@ -91,49 +67,56 @@ pub async fn save_previous_versions_in_process(
     id: &PlanId,
 ) -> Result<(), AptError> {
     let plan = plans::load_stored_plan(layout, id)?;
-    match write_rollback_data(layout, &plan, None).await {
-        Err(error @ AptError::Full { .. }) => {
-            record_no_packages_saved(layout, &plan, &error.to_string()).await
-        }
+    let needs = Footprint::of_staged(layout, &plan).await?.needs(&plan, Steps::Installation);
+    let spare_bytes = file_system::spare_bytes(needs, layout.state_dir())?;
+    match write_rollback_data(layout, &plan, spare_bytes).await {
+        Err(AptError::Full { .. }) => write_rollback_data(layout, &plan, 0).await,
         written => written,
     }
 }
 
-/// Records that no package of a plan is saved, and why.
-pub(crate) async fn record_no_packages_saved(
-    layout: &SystemPathLayout,
-    plan: &Plan,
-    why: &str,
-) -> Result<(), AptError> {
-    write_rollback_data(layout, plan, Some(why)).await
-}
-
+/// Saves as many packages as fit into `spare_bytes`, the smallest first.
 async fn write_rollback_data(
     layout: &SystemPathLayout,
     plan: &Plan,
-    skip_reason: Option<&str>,
+    spare_bytes: u64,
 ) -> Result<(), AptError> {
     durable::recreate_private_dir(&layout.rollback_dir(&plan.id))?;
     durable::create_dir(&layout.rollback_dir(&plan.id).join("debs"))?;
     let installed = installed::query_dpkg_packages(layout).await?;
     let status = apt_get::dpkg_query_command(layout).arg("--status").output().await?;
-    let mut rebuilder = PackageRebuilder::new(layout, &plan.id)?;
-    let mut save = |wanted: PackageChange| match skip_reason {
-        Some(why) => Ok(RestoreMethod::Missing { version: wanted.to, why: why.to_owned() }),
-        None => rebuild_package(layout, &plan.id, &mut rebuilder, &status, wanted),
-    };
-    let (mut packages, mut removed) = (Vec::new(), Vec::new());
-    for package in &plan.packages {
-        let how = reverse_change(package, &installed)
-            .map_or(Ok(RestoreMethod::Remove { purge: false }), &mut save)?;
-        packages.push(RollbackEntry { name: package.name.clone(), method: how });
-    }
-    for package in &plan.removes {
-        removed.push(RollbackEntry {
-            name: package.name.clone(),
-            method: save(package.reinstall_change())?,
+    let mut rebuilder = PackageRebuilder::new(layout, &plan.id, spare_bytes).await?;
+    let reversed =
+        plan.packages.iter().map(|package| (&package.name, reverse_change(package, &installed)));
+    let reinstalled =
+        plan.removes.iter().map(|package| (&package.name, Some(package.reinstall_change())));
+    let (mut packages, mut wanted) = (Vec::new(), Vec::new());
+    for (name, change) in reversed.chain(reinstalled) {
+        wanted.extend(change.map(|change| (packages.len(), change)));
+        packages.push(RollbackEntry {
+            name: name.clone(),
+            method: RestoreMethod::Remove { purge: false },
         });
     }
+    wanted.sort_by_key(|(_, change)| {
+        installed::find_dpkg_entry_for_change(&installed, change).map(|current| current.bytes)
+    });
+    let mut lacked_room = false;
+    for (index, change) in wanted {
+        let version = change.to.clone();
+        packages[index].method =
+            match rebuild_package(layout, &plan.id, &mut rebuilder, &status, change) {
+                Err(AptError::Full { mount }) => {
+                    lacked_room = true;
+                    RestoreMethod::Missing {
+                        version,
+                        why: format!("{} has no room for it", mount.display()),
+                    }
+                }
+                method => method?,
+            };
+    }
+    let removed = packages.split_off(plan.packages.len());
     let broken = installed::describe_broken(&installed);
     let automatic = removals::find_auto_installed(layout, &plan.removes).await?;
     let skipped_files = capture::measure_configuration(layout)?.1;
@@ -143,6 +126,8 @@ async fn write_rollback_data(
         automatic,
         broken,
         skipped_files,
+        free_when_short: lacked_room
+            .then_some(file_system::measure_room(layout.state_dir())?.bytes),
         ..RollbackPlan::default()
     };
     let saved = LocalRepository::for_rollback(layout, &plan.id, rollback_plan.saved_packages());
@@ -202,13 +187,12 @@ fn rebuild_package(
         return missing("it is only half installed");
     }
     let deb = repository::deb_path(&layout.rollback_dir(id), &wanted);
-    match rebuilder.rebuild_deb(&wanted, stanza) {
-        Ok(()) => {}
-        Err(error @ AptError::Full { .. }) => return Err(error),
-        Err(error) => {
-            durable::remove_file_or_dir(&deb)?;
-            return missing(&format_error_chain(&error));
-        }
+    if let Err(error) = rebuilder.rebuild_deb(&wanted, stanza) {
+        durable::remove_file_or_dir(&deb)?;
+        return match error {
+            AptError::Full { .. } => Err(error),
+            _ => missing(&format_error_chain(&error)),
+        };
     }
     let (sha256, size) = durable::file_sha256_and_size(&deb).map_err(AptError::io("read", &deb))?;
     Ok(RestoreMethod::Repacked {

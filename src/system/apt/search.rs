@@ -9,7 +9,6 @@ use lockkeeper_core::packages::{
     forward_only::{is_grub, is_shim, only_goes_forward},
     kept_back::{KeepBackCode, KeepBackReason},
     kernel_name::KernelPart,
-    plan::PackageChange,
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_releases::allowed::AllowedPackages;
@@ -199,20 +198,6 @@ impl<'a> UpgradeSearch<'a> {
             found = true;
         }
         found
-    }
-
-    /// Hides the packages that do not fit on disk.
-    pub(super) fn drop_packages(
-        &mut self,
-        dropped: Vec<(PackageChange, KeepBackReason)>,
-    ) -> Result<(), AptError> {
-        for (PackageChange { name, arch, to, .. }, why) in dropped {
-            if !self.constraints.hide(&name, &arch, &to) {
-                return Err(not_converging_error());
-            }
-            self.refused.insert((name, arch, to), why);
-        }
-        Ok(())
     }
 
     pub(super) async fn write_constraints(&self) -> Result<(), AptError> {

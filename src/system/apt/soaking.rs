@@ -18,7 +18,7 @@ use lockkeeper_core::{
     },
 };
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
-use lockkeeper_packages::durable;
+use lockkeeper_packages::{durable, file_system::SpaceRequirement};
 use lockkeeper_selection::canary::SoakedVersions;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,7 @@ use super::{
     download::download_packages,
     installed::{self, DpkgPackage},
     repository::{self, LocalRepository},
+    space,
 };
 
 const SOAKING_BATCH_SCHEMA_VERSION: u32 = 1;
@@ -152,6 +153,8 @@ impl<'a> SoakingPackageStore<'a> {
             });
             let Some(plan) = Plan::new(packages) else { return Ok(()) };
             let batch = LocalRepository::for_soaking_batch(self.layout, &plan);
+            let need = SpaceRequirement::new(batch.dir().to_owned(), plan.download_bytes());
+            space::fail_if_short(self.layout, vec![need]).await?;
             durable::create_dir(&self.layout.soaking_packages_dir())?;
             durable::recreate_dir(batch.dir())?;
             download_packages(self.layout, &batch).await?;

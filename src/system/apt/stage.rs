@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::packages::plan::{PackageChange, PackageRemoval, Plan};
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{plans, refusal::SimulationDifference};
+use lockkeeper_packages::refusal::SimulationDifference;
 
 use super::{
-    AptError,
+    AptError, apt_get,
     download::download_packages,
     installed,
     repository::{self, LocalRepository},
@@ -23,33 +23,16 @@ pub async fn are_staged_packages_intact(layout: &SystemPathLayout, plan: &Plan) 
         && saved_packages::are_saved_packages_valid(layout, plan).await
 }
 
-/// Downloads and verifies a plan's packages, and saves the previous versions for a rollback if they
-/// fit on disk too.
+/// Downloads and verifies a plan's packages, and saves the previous versions for a rollback.
 pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), AptError> {
-    let saved_bytes = saved_packages::estimate_rollback_bytes(layout, plan).await?;
-    if space::find_shortage(layout, plan, saved_bytes).await?.is_some() {
-        // An older stage stays useful until the new one is complete, so delete it only when its
-        // space is needed.
-        plans::prune_package_plans(layout, &plan.id)?;
-        space::free_rollback_space(
-            layout,
-            space::find_shortage(layout, plan, saved_bytes).await?.as_ref(),
-        )?;
-    }
-    space::fail_if_short(layout, space::find_shortage(layout, plan, 0).await?).await?;
-    let rollback_shortage = space::find_shortage(layout, plan, saved_bytes).await?;
+    space::make_room_for_stage(layout, plan).await?;
     let stage = LocalRepository::for_stage(layout, plan);
     download_packages(layout, &stage).await?;
+    apt_get::remove_private_apt_cache(layout)?;
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;
     stage.sync_to_disk()?;
-    match rollback_shortage {
-        Some(shortage) => {
-            let why = space::describe_rollback_shortage(layout, &shortage).await;
-            saved_packages::record_no_packages_saved(layout, plan, &why).await
-        }
-        None => saved_packages::save_previous_versions(layout, plan).await,
-    }
+    saved_packages::save_previous_versions(layout, plan).await
 }
 
 /// Checks with a simulation that apt installs exactly the plan from the stage alone, without

@@ -1,4 +1,5 @@
-//! Checks whether the file systems that an update writes to have enough free space and inodes.
+//! Checks whether an update fits on the file systems that it writes to, without taking their
+//! [reserve](Room).
 
 use std::{
     fs,
@@ -6,148 +7,163 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::mounts::{mount_point, nearest_existing_ancestor};
-use rustix::fs::statvfs;
+use lockkeeper_host::{
+    mounts::{mount_point, nearest_existing_ancestor},
+    room::Room,
+};
 
 use super::{
     PackageError,
     shortage::{DiskResource, SpaceShortage},
 };
 
-/// An amount of space and a number of inodes on the file system that contains a path. Usually the
-/// amount that must be free.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SpaceRequirement {
-    path: PathBuf,
-    bytes: u64,
-    files: u64,
-}
-
 /// Upper limit of the safety margin, which is otherwise a tenth of the required bytes.
 const MAX_SPACE_MARGIN_BYTES: u64 = 64 << 20;
+
+/// The space that is needed on the file system that contains `path`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpaceRequirement {
+    pub path: PathBuf,
+    /// The bytes that stay in use. They must leave the reserve.
+    pub bytes: u64,
+    /// The further bytes that are in use for a moment. They may take a part of the reserve. The peaks of
+    /// several requirements come one after another.
+    pub peak_bytes: u64,
+    pub inodes: u64,
+}
 
 impl SpaceRequirement {
     /// Creates a requirement for `bytes` at `path`, plus a safety margin.
     #[must_use]
     pub fn new(path: PathBuf, bytes: u64) -> Self {
-        let margin = (bytes / 10).min(MAX_SPACE_MARGIN_BYTES);
-        Self { path, bytes: bytes.saturating_add(margin), files: 0 }
+        Self { path, bytes: with_margin(bytes), ..Self::default() }
     }
 
-    /// Sets the number of inodes that must be free.
     #[must_use]
-    pub fn with_inodes(self, files: u64) -> Self {
-        Self { files, ..self }
+    pub fn with_peak(self, bytes: u64) -> Self {
+        Self { peak_bytes: with_margin(bytes), ..self }
     }
 
-    /// Adds the bytes and inodes of `other`, and keeps this requirement's path.
+    #[must_use]
+    pub fn with_inodes(self, inodes: u64) -> Self {
+        Self { inodes, ..self }
+    }
+
+    /// Adds `other`, and keeps this requirement's path.
     #[must_use]
     pub fn plus(self, other: &Self) -> Self {
-        let (bytes, files) = (self.bytes + other.bytes, self.files + other.files);
-        Self { bytes, files, ..self }
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            peak_bytes: self.peak_bytes.max(other.peak_bytes),
+            inodes: self.inodes.saturating_add(other.inodes),
+            ..self
+        }
     }
 
-    /// Subtracts the bytes and inodes of `part`, stopping at zero.
-    #[must_use]
-    pub fn minus(self, part: &Self) -> Self {
-        let (bytes, files) =
-            (self.bytes.saturating_sub(part.bytes), self.files.saturating_sub(part.files));
-        Self { bytes, files, ..self }
+    /// Returns how many bytes must be free, with what has to stay free.
+    fn bytes_to_be_free(&self, room: &Room) -> u64 {
+        let leaving = |bytes: u64, rest| if bytes == 0 { 0 } else { bytes.saturating_add(rest) };
+        let at_peak = self.bytes.saturating_add(self.peak_bytes);
+        leaving(self.bytes, room.reserve_bytes).max(leaving(at_peak, room.floor_bytes))
     }
+}
 
+#[must_use]
+pub fn with_margin(bytes: u64) -> u64 {
+    bytes.saturating_add((bytes / 10).min(MAX_SPACE_MARGIN_BYTES))
+}
+
+/// The space that some files take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UsedSpace {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+impl UsedSpace {
+    /// Measures what removing a file or directory would free. Files with other hard links do not count.
     #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
+    pub fn of(path: &Path) -> Self {
+        match fs::symlink_metadata(path) {
+            Ok(meta) if meta.is_dir() => {
+                let entries = fs::read_dir(path).into_iter().flatten().flatten();
+                entries.map(|entry| Self::of(&entry.path())).sum()
+            }
+            Ok(meta) if meta.nlink() == 1 => Self { bytes: meta.blocks() * 512, inodes: 1 },
+            _ => Self::default(),
+        }
     }
+}
 
-    #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    #[must_use]
-    pub fn inode_count(&self) -> u64 {
-        self.files
+impl std::iter::Sum for UsedSpace {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::default(), |sum, part| Self {
+            bytes: sum.bytes + part.bytes,
+            inodes: sum.inodes + part.inodes,
+        })
     }
 }
 
 /// Returns the first file system that does not meet its requirements.
 pub fn find_shortage(needs: Vec<SpaceRequirement>) -> Result<Option<SpaceShortage>, PackageError> {
-    find_shortage_after_freeing(
-        needs,
-        &SpaceRequirement { path: PathBuf::new(), bytes: 0, files: 0 },
-    )
+    find_shortage_after_freeing(needs, Path::new("/"), UsedSpace::default())
 }
 
-/// Like [`find_shortage`], but counts `reclaimable` as free space on its file system.
+/// Like [`find_shortage`], but counts `reclaimable` as free on the file system of `place`.
 pub fn find_shortage_after_freeing(
     needs: Vec<SpaceRequirement>,
-    reclaimable: &SpaceRequirement,
+    place: &Path,
+    reclaimable: UsedSpace,
 ) -> Result<Option<SpaceShortage>, PackageError> {
-    let device =
-        |path: &Path| fs::metadata(nearest_existing_ancestor(path)).map(|meta| meta.dev()).ok();
-    let reclaimable_device = device(&reclaimable.path).filter(|_| reclaimable.bytes > 0);
-    for SpaceRequirement { path, bytes, files } in sum_per_file_system(needs) {
-        let mut free = free_space(&path)?;
-        if reclaimable_device.is_some() && device(&path) == reclaimable_device {
-            free.bytes = free.bytes.saturating_add(reclaimable.bytes);
-            free.files = free.files.saturating_add(reclaimable.files);
-        }
-        let shortage = |resource, need, free| SpaceShortage {
-            mount: mount_point(&path),
-            resource,
-            need,
-            free,
+    for need in sum_per_file_system(needs) {
+        let room = measure_room(&need.path)?;
+        let freed = if device_of(&need.path) == device_of(place) {
+            reclaimable
+        } else {
+            UsedSpace::default()
         };
-        if free.bytes < bytes {
-            return Ok(Some(shortage(DiskResource::Bytes, bytes, free.bytes)));
-        }
-        if free.files < files {
-            return Ok(Some(shortage(DiskResource::Inodes, files, free.files)));
+        let inodes = if need.inodes == 0 { 0 } else { need.inodes + room.reserve_inodes };
+        let amounts = [
+            (
+                DiskResource::Bytes,
+                need.bytes_to_be_free(&room),
+                room.bytes.saturating_add(freed.bytes),
+            ),
+            (DiskResource::Inodes, inodes, room.inodes.saturating_add(freed.inodes)),
+        ];
+        if let Some((resource, wanted, free)) =
+            amounts.into_iter().find(|(_, wanted, free)| free < wanted)
+        {
+            let mount = mount_point(&need.path);
+            return Ok(Some(SpaceShortage { mount, resource, need: wanted, free }));
         }
     }
     Ok(None)
 }
 
-/// Returns the space that removing a directory would free. Files with other hard links do not
-/// count.
-#[must_use]
-pub fn space_freed_by_removing(dir: &Path) -> SpaceRequirement {
-    let mut taken = SpaceRequirement { path: dir.to_owned(), bytes: 0, files: 0 };
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let Ok(meta) = entry.metadata() else { continue };
-        if meta.is_dir() {
-            let inside = space_freed_by_removing(&entry.path());
-            taken.bytes += inside.bytes;
-            taken.files += inside.files;
-        } else if meta.nlink() == 1 {
-            taken.bytes += meta.blocks() * 512;
-            taken.files += 1;
-        }
-    }
-    taken
+/// Returns how many bytes can be stored at `path` besides the `needs`.
+pub fn spare_bytes(mut needs: Vec<SpaceRequirement>, path: &Path) -> Result<u64, PackageError> {
+    needs.insert(0, SpaceRequirement::new(path.to_owned(), 1));
+    let room = measure_room(path)?;
+    let needed = sum_per_file_system(needs).first().map_or(0, |need| need.bytes_to_be_free(&room));
+    Ok(room.bytes.saturating_sub(needed))
 }
 
-fn free_space(path: &Path) -> Result<SpaceRequirement, PackageError> {
-    let path = nearest_existing_ancestor(path);
-    let stat = statvfs(path).map_err(|error| PackageError::io("examine", path)(error.into()))?;
-    // File systems that allocate inodes on demand report a total of zero.
-    let files = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
-    let bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
-    Ok(SpaceRequirement { path: path.to_owned(), bytes, files })
+pub fn measure_room(path: &Path) -> Result<Room, PackageError> {
+    Room::measure(path).map_err(PackageError::io("examine", path))
+}
+
+fn device_of(path: &Path) -> Option<u64> {
+    fs::metadata(nearest_existing_ancestor(path)).map(|meta| meta.dev()).ok()
 }
 
 /// Adds up the requirements that fall on the same file system.
 fn sum_per_file_system(needs: Vec<SpaceRequirement>) -> Vec<SpaceRequirement> {
-    let mut sums: Vec<(u64, SpaceRequirement)> = Vec::new();
+    let mut sums: Vec<(Option<u64>, SpaceRequirement)> = Vec::new();
     for need in needs {
-        let device =
-            fs::metadata(nearest_existing_ancestor(&need.path)).map_or(0, |meta| meta.dev());
+        let device = device_of(&need.path);
         match sums.iter_mut().find(|(other, _)| *other == device) {
-            Some((_, sum)) => {
-                sum.bytes = sum.bytes.saturating_add(need.bytes);
-                sum.files = sum.files.saturating_add(need.files);
-            }
+            Some((_, sum)) => *sum = sum.clone().plus(&need),
             None => sums.push((device, need)),
         }
     }
@@ -161,10 +177,24 @@ mod tests {
     #[test]
     fn requirements_on_one_file_system_are_added_up() {
         let dir = tempfile::tempdir().unwrap();
-        let need =
-            |path: &str, bytes| SpaceRequirement { path: dir.path().join(path), bytes, files: 1 };
+        let need = |path: &str, bytes| {
+            SpaceRequirement::new(dir.path().join(path), bytes).with_peak(bytes).with_inodes(1)
+        };
         let sums = sum_per_file_system(vec![need("not/there/yet", 5), need("x", 7)]);
-        assert_eq!(sums.iter().map(|n| (n.bytes, n.files)).collect::<Vec<_>>(), [(12, 2)]);
+        let sums: Vec<_> = sums.iter().map(|n| (n.bytes, n.peak_bytes, n.inodes)).collect();
+        assert_eq!(sums, [(12, 7, 2)]);
+    }
+
+    #[test]
+    fn what_stays_leaves_the_reserve_and_a_peak_leaves_the_floor() {
+        let room =
+            Room { bytes: 0, inodes: 0, reserve_bytes: 100, reserve_inodes: 0, floor_bytes: 30 };
+        for (bytes, peak_bytes, expected) in
+            [(0, 0, 0), (5, 0, 105), (5, 50, 105), (5, 90, 125), (0, 5, 35)]
+        {
+            let need = SpaceRequirement { bytes, peak_bytes, ..SpaceRequirement::default() };
+            assert_eq!(need.bytes_to_be_free(&room), expected, "{need:?}");
+        }
     }
 
     #[test]

@@ -10,10 +10,6 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lockkeeper_host::os_release::{read_distribution, running_distribution};
-
-use self::plans::{TransactionDirection, TransactionOutcome};
-pub use self::{db_status::PackageDbStatus, error::PackageError, refusal::TransactionRefusal};
 use lockkeeper_config::settings::{
     NewDependencyPolicy, PackageSettings, RemovalPolicy, SnapshotBackend,
 };
@@ -28,7 +24,11 @@ use lockkeeper_core::{
         version::{InstalledPackage, NamedVersion},
     },
 };
-use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
+use lockkeeper_host::{
+    command::HostCommand,
+    layout::SystemPathLayout,
+    os_release::{read_distribution, running_distribution},
+};
 use lockkeeper_releases::allowed::AllowedPackages;
 use lockkeeper_selection::{
     PackageSelectionRules,
@@ -36,6 +36,9 @@ use lockkeeper_selection::{
     canary::SoakedVersions,
     data_steps::DataStepRule,
 };
+
+use self::plans::{TransactionDirection, TransactionOutcome};
+pub use self::{db_status::PackageDbStatus, error::PackageError, refusal::TransactionRefusal};
 
 pub mod data_steps;
 pub mod database;
@@ -45,6 +48,7 @@ pub mod error;
 pub mod failing;
 pub mod faulty;
 pub mod file_system;
+pub mod held_space;
 pub mod locks;
 pub mod log;
 pub mod plans;

@@ -429,20 +429,20 @@ pub fn discard_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), Pa
     Ok(state_file::remove_state_file(&plan_file_path(layout, id, "confirmed.json"))?)
 }
 
-/// Deletes the kept rollbacks that `is_over` selects, the oldest first, and logs the `reason`. Returns
-/// whether there were any.
+/// Deletes the kept rollbacks that `is_over` selects, and logs the `reason`. It is asked about the oldest first, and
+/// after each deletion anew. Returns whether there were any.
 pub fn discard_kept_rollbacks(
     layout: &SystemPathLayout,
     reason: &str,
     is_over: impl Fn(&PlanId) -> bool,
 ) -> Result<bool, PackageError> {
-    let mut over = plans_with_kept_rollback(layout)?;
-    over.retain(is_over);
-    for id in over.iter().rev() {
+    let mut has_discarded = false;
+    for id in plans_with_kept_rollback(layout)?.iter().rev().filter(|id| is_over(id)) {
         discard_rollback(layout, id)?;
         tracing::info!("update {} can no longer be rolled back: {reason}", id.short());
+        has_discarded = true;
     }
-    Ok(!over.is_empty())
+    Ok(has_discarded)
 }
 
 /// Returns whether the plan is fully or partly installed and not yet confirmed, so that its

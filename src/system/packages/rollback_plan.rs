@@ -29,6 +29,9 @@ pub struct RollbackPlan {
     /// A sentence for each path in `/etc` that is beyond the limits of saving.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_files: Vec<String>,
+    /// If a package was not saved for lack of room: how many bytes were free after the others were saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_when_short: Option<u64>,
 }
 
 /// Describes how to restore one package to its state before the plan.

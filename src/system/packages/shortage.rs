@@ -15,7 +15,7 @@ pub struct SpaceShortage {
     /// The file system's mount point.
     pub mount: PathBuf,
     pub resource: DiskResource,
-    /// The required number of bytes or inodes. Bytes include a safety margin.
+    /// How many bytes or inodes must be free, with those that are left to the services.
     pub need: u64,
     /// The number of bytes or inodes that are free.
     pub free: u64,
@@ -29,17 +29,28 @@ impl SpaceShortage {
     }
 }
 
+impl DiskResource {
+    /// Formats an amount, such as `12 MB`. Bytes are rounded up.
+    #[must_use]
+    pub fn format(self, amount: u64) -> String {
+        match self {
+            Self::Bytes => format!("{} MB", amount.div_ceil(1_000_000)),
+            Self::Inodes => format!("{amount} inodes"),
+        }
+    }
+}
+
 impl fmt::Display for SpaceShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { mount, need, free, .. } = self;
-        let (resource_name, unit) = match self.resource {
-            DiskResource::Bytes => ("space", "bytes"),
-            DiskResource::Inodes => ("inodes", "inodes"),
+        let resource = match self.resource {
+            DiskResource::Bytes => "space",
+            DiskResource::Inodes => "inodes",
         };
-        let (mount, short) = (mount.display(), self.deficit());
+        let [need, short] = [self.need, self.deficit()].map(|amount| self.resource.format(amount));
+        let mount = self.mount.display();
         write!(
             f,
-            "not enough free {resource_name} on {mount}: {need} {unit} are needed, {free} are free ({short} short)"
+            "not enough free {resource} on {mount}: the update and the services' reserve need {need} ({short} short)"
         )
     }
 }

@@ -34,6 +34,7 @@ mod rollback;
 mod rollback_edge_cases;
 mod rollouts;
 mod selection;
+mod small_disk;
 mod snapshots;
 mod space;
 mod staging;

@@ -29,7 +29,7 @@ use super::{
 pub const ROLLBACK_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Stages, installs and confirms the available updates.
-async fn install_and_confirm(system: &System) -> Plan {
+pub async fn install_and_confirm(system: &System) -> Plan {
     let plan = check_and_stage(system).await;
     assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     confirm_plan_and_keep_rollback(&system.layout, &plan.id, ROLLBACK_RETENTION).unwrap();

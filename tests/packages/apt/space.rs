@@ -7,30 +7,25 @@ use std::{
     process::Command,
 };
 
-use lockkeeper_api::executor::{InstallReport, RollbackReport, UpdateCheckReport};
-use lockkeeper_apt::{AptError, repository};
-use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
-use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
+use lockkeeper_apt::AptError;
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_executor::packages::stage::stage_plan_packages;
-use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{
-    plans::{self, TransactionDirection, TransactionOutcome},
-    rollback_plan::RestoreMethod,
-};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 
 use super::{
     apply,
     archive::{Archive, Package, readable_temp_dir, run},
-    check, check_with, file_names, roll_back,
+    check, file_names,
     system::System,
     version_changes,
 };
 
 /// A tmpfs, unmounted when dropped.
-struct Tmpfs(tempfile::TempDir);
+pub struct Tmpfs(pub tempfile::TempDir);
 
 impl Tmpfs {
-    fn new(options: &str) -> Self {
+    pub fn new(options: &str) -> Self {
         let dir = readable_temp_dir();
         mount_tmpfs(dir.path(), options);
         Self(dir)
@@ -48,23 +43,23 @@ fn mount_tmpfs(mount_point: &Path, options: &str) {
 }
 
 /// Returns a package with a data file of `bytes` bytes and a matching `Installed-Size`.
-fn sized_package(name: &str, version: &str, bytes: usize) -> Package {
+pub fn sized_package(name: &str, version: &str, bytes: usize) -> Package {
     Package::new(name, version)
         .field("Installed-Size", &bytes.div_ceil(1024).to_string())
         .file(&format!("usr/share/{name}/data"), &vec![b'x'; bytes])
 }
 
 /// Formats each kept-back package as `name: reason-code`.
-fn kept_back_lines(report: &UpdateCheckReport) -> Vec<String> {
+pub fn kept_back_lines(report: &UpdateCheckReport) -> Vec<String> {
     report.kept_back.iter().map(|kept| format!("{}: {}", kept.name, kept.why.code)).collect()
 }
 
-fn kept_back_reason(report: &UpdateCheckReport, name: &str) -> String {
+pub fn kept_back_reason(report: &UpdateCheckReport, name: &str) -> String {
     let kept = report.kept_back.iter().find(|kept| kept.name == name);
     kept.unwrap_or_else(|| panic!("{report:?}")).why.text.clone().into()
 }
 
-fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
+pub fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
     report.plan.iter().flat_map(version_changes).collect()
 }
 
@@ -106,7 +101,7 @@ async fn a_full_boot_partition_keeps_back_only_the_kernel() {
     );
     let text = kept_back_reason(&report, &format!("{KERNEL_PREFIX}3-generic"));
     let expected = format!(
-        "{} has no room for it: it takes 3 MB; `apt-get autoremove` would remove {KERNEL_PREFIX}1-generic",
+        "{} has no room for it: 3 MB must be free, with the services' reserve; `apt-get autoremove` would remove {KERNEL_PREFIX}1-generic",
         boot.0.display()
     );
     assert_eq!(text, expected);
@@ -188,7 +183,10 @@ async fn when_space_is_short_security_updates_come_first_and_then_the_smallest()
     let report = check(&layout).await.unwrap();
     assert_eq!(planned_changes(&report), ["middle 1.0 1.1", "small 1.0 1.1", "urgent 1.0 1.1"]);
     assert_eq!(kept_back_lines(&report), ["large: space"]);
-    let expected = format!("{} has no room for it: it takes 24 MB", tmpfs.0.path().display());
+    let expected = format!(
+        "{} has no room for it: 27 MB must be free, with the services' reserve",
+        tmpfs.0.path().display()
+    );
     assert_eq!(kept_back_reason(&report, "large"), expected);
 
     // The file system fills up between the check and staging.
@@ -196,68 +194,15 @@ async fn when_space_is_short_security_updates_come_first_and_then_the_smallest()
     let plan = report.plan.unwrap();
     let error = stage_plan_packages(&layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     let AptError::Space { shortage, remedies } = &error else { panic!("{error:?}") };
-    let bytes = plan.download_bytes();
-    assert_eq!((shortage.mount.as_path(), shortage.need), (tmpfs.0.path(), bytes + bytes / 10));
+    assert_eq!(shortage.mount, tmpfs.0.path());
     assert!(
-        remedies.is_empty() && error.to_string().contains(&shortage.need.to_string()),
+        remedies.is_empty() && error.to_string().ends_with("need 15 MB (5 MB short)"),
         "{error}"
     );
     assert_eq!(file_names(&layout.plan_dir(&plan.id)), ["chosen.json", "plan.json"]);
     let report = check(&layout).await.unwrap();
     assert_eq!(planned_changes(&report), ["small 1.0 1.1", "urgent 1.0 1.1"]);
-    assert_eq!(kept_back_lines(&report), ["large: space", "middle: space"]);
-}
-
-/// Returns whether every package of a plan can be rolled back.
-fn has_complete_rollback(layout: &SystemPathLayout, plan: &Plan) -> bool {
-    plans::load_rollback_plan(layout, &plan.id).unwrap().unwrap().unsaved_packages().is_empty()
-}
-
-#[tokio::test]
-async fn packages_are_not_saved_for_rollback_without_enough_space() {
-    let archive = Archive::with(&[sized_package("alpha", "1.0", 3 << 20)]);
-    let tmpfs = Tmpfs::new("size=64m,mode=755");
-    let system = System::new_in(tempfile::tempdir_in(tmpfs.0.path()).unwrap(), &archive);
-    run(Command::new("chmod").arg("755").arg(system.root().parent().unwrap()));
-    system.apt(&["update"]);
-    system.apt(&["install", "alpha"]);
-    archive.publish(&[sized_package("alpha", "1.1", 10)]);
-    let layout = &system.layout;
-    let fill = tmpfs.0.path().join("fill");
-    let leave_free = |bytes: usize| {
-        let _ = fs::remove_file(&fill);
-        let df = run(Command::new("df").args(["-B1", "--output=avail"]).arg(tmpfs.0.path()));
-        let free: usize = df.lines().last().unwrap().trim().parse().unwrap();
-        fs::write(&fill, vec![b'x'; free - bytes]).unwrap();
-    };
-    let plan = check(layout).await.unwrap().plan.unwrap();
-
-    leave_free(2 << 20);
-    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-    let back = plans::load_rollback_plan(layout, &plan.id).unwrap().unwrap();
-    let RestoreMethod::Missing { why, .. } = &back.packages[0].method else { panic!("{back:?}") };
-    assert_eq!(*why, format!("{} has no room for it", tmpfs.0.path().display()));
-    // If the settings require a rollback, the package is kept back until there is space to save it.
-    for (policy, on_failure, expected) in [
-        (NoRollbackPolicy::Refuse, OnFailure::RollBack, None),
-        (NoRollbackPolicy::Refuse, OnFailure::Stay, Some(plan.id.clone())),
-        (NoRollbackPolicy::Allow, OnFailure::RollBack, Some(plan.id.clone())),
-    ] {
-        let rules = |packages: &mut PackageSettings| {
-            (packages.without_way_back, packages.on_failure) = (policy, on_failure);
-        };
-        let report = check_with(layout, rules).await.unwrap();
-        assert_eq!(report.plan.as_ref().map(|plan| plan.id.clone()), expected, "{report:?}");
-        assert_eq!(report.kept_back.len(), usize::from(expected.is_none()));
-    }
-
-    fs::remove_file(&fill).unwrap();
-    repository::clear_stage_and_rollback(layout, &plan.id).unwrap();
-    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
-    assert!(has_complete_rollback(layout, &plan));
-    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
-    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
-    assert_eq!(system.version("alpha"), "ii 1.0");
+    assert_eq!(kept_back_lines(&report), ["large: space", "middle: not-requested"]);
 }
 
 #[tokio::test]
@@ -314,7 +259,7 @@ async fn an_inode_shortage_keeps_packages_back_like_a_space_shortage() {
     let report = check(&system.layout).await.unwrap();
     assert_eq!(planned_changes(&report), ["alpha 1.0 1.1"], "{:?}", report.kept_back);
     assert!(
-        kept_back_reason(&report, "linux-headers-2").ends_with(" inodes"),
+        kept_back_reason(&report, "linux-headers-2").contains(" inodes must be free"),
         "{:?}",
         report.kept_back
     );

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
-    PackageError,
+    PackageError, held_space,
     plans::{self, TransactionDirection, TransactionOutcome},
     unbooted,
 };
@@ -51,5 +51,6 @@ pub fn confirm_plan_and_keep_rollback(
         return delete_confirmed_plan_files(layout, id);
     }
     package_manager::detect_package_manager(layout)?.clear_staged_packages(id)?;
-    plans::confirm_plan_keeping_rollback(layout, id, clock::wall_clock_now())
+    plans::confirm_plan_keeping_rollback(layout, id, clock::wall_clock_now())?;
+    held_space::cap_kept_rollbacks(layout)
 }

@@ -7,10 +7,8 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_packages::{
-    PackageError,
-    file_system::{self, SpaceRequirement},
-};
+use lockkeeper_host::room::Room;
+use lockkeeper_packages::{PackageError, file_system::with_margin};
 
 use super::{
     manifest::{FileEntries, FileKind, FileManifest, ManifestFileEntry, ManifestMoment, SavedCopy},
@@ -107,7 +105,12 @@ pub fn save_file_copies(
             let mut reader = HashingReader::new(file.take(size + MAX_GROWTH_BYTES + 1));
             let size = copy_with_holes(&mut reader, &mut writer).map_err(failed())?;
             entry.kind = FileKind::File { size };
-            entry.copy = Some(SavedCopy { file: name.clone(), offset, blake3: reader.digest() });
+            entry.copy = Some(SavedCopy {
+                file: name.clone(),
+                stream: None,
+                offset,
+                blake3: reader.digest(),
+            });
             manifest.files.insert(path.clone(), entry);
             offset += size;
             if offset - start > total + MAX_GROWTH_BYTES {
@@ -123,15 +126,15 @@ pub fn save_file_copies(
     append().inspect_err(|_| drop(data.set_len(start)))
 }
 
-/// Returns whether `bytes` more fit into `directory`, with a margin. True if that is unknown.
+/// Returns whether `bytes` more fit into `directory`, with a margin. True if that is unknown. The reserve does not
+/// count, because a transaction that has begun must be able to end.
 pub(super) fn has_room(directory: &Path, bytes: u64) -> bool {
-    let needed = vec![SpaceRequirement::new(directory.to_owned(), bytes)];
-    !matches!(file_system::find_shortage(needed), Ok(Some(_)))
+    !Room::measure(directory).is_ok_and(|room| room.bytes < with_margin(bytes))
 }
 
 /// Reads the saved copy of a file, and fails at the end of the data if the digest does not match.
 pub(crate) struct SavedCopyReader<'a> {
-    content: HashingReader<Take<File>>,
+    content: HashingReader<Take<Box<dyn Read>>>,
     copy: &'a SavedCopy,
 }
 
@@ -141,8 +144,15 @@ impl<'a> SavedCopyReader<'a> {
             return Err(io::Error::other("its content was not saved"));
         };
         let mut file = File::open(rollback_dir.join(&copy.file))?;
-        file.seek(SeekFrom::Start(copy.offset))?;
-        Ok(Self { content: HashingReader::new(file.take(*size)), copy })
+        file.seek(SeekFrom::Start(copy.stream.unwrap_or(copy.offset)))?;
+        let content: Box<dyn Read> = if copy.stream.is_some() {
+            let mut stream = zstd::Decoder::new(file)?.single_frame();
+            io::copy(&mut stream.by_ref().take(copy.offset), &mut io::sink())?;
+            Box::new(stream)
+        } else {
+            Box::new(file)
+        };
+        Ok(Self { content: HashingReader::new(content.take(*size)), copy })
     }
 }
 

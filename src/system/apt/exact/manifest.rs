@@ -150,6 +150,9 @@ pub(crate) struct FileInodeAndTimes {
 pub(crate) struct SavedCopy {
     /// The file that holds the copy, relative to the plan's `back` directory.
     pub file: String,
+    /// Where a zstd stream begins in that file. `offset` then counts its decompressed bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<u64>,
     pub offset: u64,
     pub blake3: String,
 }

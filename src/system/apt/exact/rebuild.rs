@@ -1,15 +1,13 @@
 //! Rebuilds an installed package from dpkg's database and the installed files (deb(5)).
 //!
-//! The .deb is not compressed. That makes saving and unpacking fast, and lets a manifest refer to
-//! the files inside it.
+//! A manifest refers to the files inside the .deb, so that nothing is stored twice.
 //!
 //! A conffile is included only if it is unchanged. dpkg would record an edited one as the package's default,
 //! and the next update would then overwrite it without a backup.
 
 use std::{
     collections::{BTreeSet, HashMap},
-    fs::File,
-    io::{self, BufWriter, Read, Write},
+    io::{self, Read},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
@@ -32,9 +30,10 @@ use super::{
         SavedCopy,
     },
     root::{SystemRoot, ignore_not_found},
+    scope,
 };
 use crate::{
-    deb_writer,
+    deb_writer::{Compression, DebWriter},
     exact::paths::{percent_decode_to_os_string, split_dir_and_file_name},
     repository,
 };
@@ -49,14 +48,29 @@ pub(crate) struct PackageRebuilder {
     database: DpkgDatabase,
     /// The regular files in the packages that have been rebuilt.
     files: FileEntries,
+    compression: Compression,
+    /// How much the further packages may take.
+    spare_bytes: u64,
 }
 
 impl PackageRebuilder {
-    pub fn new(layout: &SystemPathLayout, id: &PlanId) -> Result<Self, PackageError> {
+    pub async fn new(
+        layout: &SystemPathLayout,
+        id: &PlanId,
+        spare_bytes: u64,
+    ) -> Result<Self, PackageError> {
         let mut root = SystemRoot::new(layout.root());
         let database = DpkgDatabase::read(&mut root)?;
         let rollback_dir = layout.rollback_dir(id);
-        Ok(Self { rollback_dir, root, database, files: FileEntries::new() })
+        let compression = Compression::choose(layout, &rollback_dir.join("empty.deb")).await?;
+        Ok(Self {
+            rollback_dir,
+            root,
+            database,
+            files: FileEntries::new(),
+            compression,
+            spare_bytes,
+        })
     }
 
     /// Rebuilds an installed package into a .deb. `stanza` is the package's entry in dpkg's status.
@@ -80,11 +94,9 @@ impl PackageRebuilder {
         let control = self
             .build_control_archive(stanza, &info, &unchanged)
             .map_err(PackageError::io("read", DPKG_INFO_DIR))?;
-        let deb = File::create(&deb_path).map_err(failed())?;
-        let mut deb = BufWriter::with_capacity(1 << 20, deb);
-        let start = deb_writer::begin_deb(&mut deb, &control).map_err(failed())?;
+        let deb = DebWriter::create(&deb_path, &control, self.compression, self.spare_bytes);
         let mut data = DebDataTarWriter {
-            tar: Builder::new(CountingWriter { inner: deb, position: start }),
+            tar: Builder::new(deb.map_err(failed())?),
             rollback_dir: &self.rollback_dir,
             file: &file,
             files: FileEntries::new(),
@@ -105,8 +117,8 @@ impl PackageRebuilder {
                 _ => PackageError::io("read", &location)(error),
             })?;
         }
-        let deb = data.tar.into_inner().map_err(failed())?.inner;
-        deb_writer::finish_deb(deb, "data.tar", start).map_err(failed())?;
+        let size = data.tar.into_inner().and_then(DebWriter::finish).map_err(failed())?;
+        self.spare_bytes = self.spare_bytes.saturating_sub(size);
         self.files.extend(data.files);
         Ok(())
     }
@@ -191,7 +203,7 @@ pub(super) fn md5_hex(mut file: impl Read) -> io::Result<String> {
 
 /// The `data.tar` member of a .deb while it is being written.
 struct DebDataTarWriter<'a> {
-    tar: Builder<CountingWriter>,
+    tar: Builder<DebWriter>,
     rollback_dir: &'a Path,
     file: &'a str,
     /// The regular files added so far, keyed by their location on this machine.
@@ -249,9 +261,14 @@ impl DebDataTarWriter<'_> {
         let mut content = HashingReader::new(root.open(location)?.chain(io::repeat(0)).take(size));
         header.set_size(size);
         self.tar.append_data(&mut header, name, &mut content)?;
-        let offset = self.tar.get_ref().position - size.next_multiple_of(TAR_BLOCK_SIZE);
-        entry.copy =
-            Some(SavedCopy { file: self.file.to_owned(), offset, blake3: content.digest() });
+        let deb = self.tar.get_ref();
+        // Configuration is copied before the installation, where it can be read without unpacking a package.
+        entry.copy = (!scope::is_config_or_package_db_path(location)).then(|| SavedCopy {
+            file: self.file.to_owned(),
+            stream: deb.stream_start(),
+            offset: deb.position() - size.next_multiple_of(TAR_BLOCK_SIZE),
+            blake3: content.digest(),
+        });
         self.by_stamp.insert(inode, (path.to_owned(), location.to_owned()));
         self.files.insert(location.to_owned(), entry);
         Ok(())
@@ -267,22 +284,4 @@ fn tar_header(entry: &ManifestFileEntry) -> Header {
     header.set_mtime(entry.stamp.mtime.0.try_into().unwrap_or(0));
     header.set_size(0);
     header
-}
-
-/// A writer that tracks its position without a system call.
-struct CountingWriter {
-    inner: BufWriter<File>,
-    position: u64,
-}
-
-impl Write for CountingWriter {
-    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        let count = self.inner.write(buffer)?;
-        self.position += count as u64;
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
 }

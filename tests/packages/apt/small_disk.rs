@@ -1,0 +1,214 @@
+//! Tests how much of a small disk lockkeeper takes: the reserve, batches, and the size of a rollback.
+
+use std::{fs, io::Read as _, path::PathBuf};
+
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_executor::cycle::confirm::confirm_plan_and_keep_rollback;
+use lockkeeper_host::room::Room;
+use lockkeeper_packages::{
+    file_system::UsedSpace,
+    plans,
+    unbooted::{self, UnbootedMarker},
+};
+
+use super::{
+    apply,
+    archive::{Archive, Package},
+    check, check_and_stage, check_with,
+    requested_rollback::{ROLLBACK_RETENTION, install_and_confirm},
+    roll_back,
+    space::{Tmpfs, kept_back_lines, kept_back_reason, planned_changes, sized_package},
+    system::System,
+    version_changes,
+};
+
+const MB: u64 = 1_000_000;
+
+/// A system whose state directory is a file system of its own.
+struct SmallServer {
+    system: System,
+    disk: Tmpfs,
+}
+
+impl SmallServer {
+    fn with(archive: &Archive, packages: &[&str]) -> Self {
+        let disk = Tmpfs::new("size=64m,nr_inodes=4000,mode=755");
+        let mut system = System::with(archive, packages);
+        system.layout = system.layout_with_state_dir(disk.0.path());
+        Self { system, disk }
+    }
+
+    fn room(&self) -> Room {
+        Room::measure(self.disk.0.path()).unwrap()
+    }
+
+    fn ballast(&self) -> PathBuf {
+        self.disk.0.path().join("ballast")
+    }
+
+    /// Fills the disk until this much is free beyond the reserve.
+    fn leave_spare(&self, bytes: i64) {
+        let _ = fs::remove_file(self.ballast());
+        let room = self.room();
+        let size = (room.bytes - room.reserve_bytes).checked_add_signed(-bytes).unwrap();
+        fs::write(self.ballast(), vec![1; size.try_into().unwrap()]).unwrap();
+    }
+
+    fn unsaved(&self, plan: &Plan) -> Vec<String> {
+        plans::load_rollback_plan(&self.system.layout, &plan.id)
+            .unwrap()
+            .unwrap()
+            .unsaved_packages()
+    }
+}
+
+/// Returns a package whose content cannot be compressed.
+fn noisy_package(name: &str, version: &str, bytes: u64) -> Package {
+    let mut noise = Vec::new();
+    fs::File::open("/dev/urandom").unwrap().take(bytes).read_to_end(&mut noise).unwrap();
+    Package::new(name, version)
+        .field("Installed-Size", &bytes.div_ceil(1024).to_string())
+        .file(&format!("usr/share/{name}/data"), &noise)
+}
+
+#[tokio::test]
+async fn an_update_that_does_not_fit_comes_in_batches_with_whole_rollbacks_and_fixes_first() {
+    let packages = |version: &str| {
+        let needs_library = format!("library (= {version})");
+        [
+            noisy_package("app", version, MB).field("Depends", &needs_library),
+            noisy_package("library", version, 2 * MB),
+            noisy_package("tool", version, MB / 2),
+            noisy_package("fix-1", version, 2 * MB),
+            noisy_package("fix-2", version, 3 * MB),
+        ]
+    };
+    let archive = Archive::with(&packages("1"));
+    let server = SmallServer::with(&archive, &["app", "tool", "fix-1", "fix-2"]);
+    let (system, new) = (&server.system, packages("2"));
+    let label = [("Origin", "Lab"), ("Label", "Lab-Security"), ("Suite", "stable")];
+    let security = Archive::with_release_fields(&label, &new[3..]);
+    system.add_source("security", &security);
+    archive.publish(&new[..3]);
+    server.leave_spare(8_200_000);
+
+    let report = check(&system.layout).await.unwrap();
+    let later = ["app", "fix-2", "library", "tool"].map(|name| format!("{name}: not-requested"));
+    assert_eq!(kept_back_lines(&report), later);
+    assert!(kept_back_reason(&report, "tool").starts_with("it follows in a later batch"));
+    let batches: [&[&str]; 3] =
+        [&["fix-1 1 2"], &["fix-2 1 2", "tool 1 2"], &["app 1 2", "library 1 2"]];
+    for expected in batches {
+        let plan = check_and_stage(system).await;
+        assert_eq!(version_changes(&plan), expected);
+        assert_eq!(server.unsaved(&plan), [""; 0]);
+        assert_eq!(install_and_confirm(system).await.id, plan.id);
+        assert!(!server.room().is_below_reserve());
+    }
+    let last = plans::plan_with_kept_rollback(&system.layout).unwrap().unwrap();
+    assert_eq!(roll_back(system, &last).await, RollbackReport::Undone);
+    assert_eq!([system.version("app"), system.version("tool")], ["ii 1", "ii 2"]);
+}
+
+#[tokio::test]
+async fn going_without_a_rollback_is_the_last_resort_and_only_for_what_does_not_fit() {
+    let packages = |version: &str| {
+        [
+            noisy_package("data", version, 4 * MB).field("Source", "suite"),
+            noisy_package("program", version, 1000).field("Source", "suite"),
+            noisy_package("other", version, 1000),
+        ]
+    };
+    let archive = Archive::with(&packages("1"));
+    let server = SmallServer::with(&archive, &["data", "program", "other"]);
+    let (system, layout) = (&server.system, &server.system.layout);
+    archive.publish(&packages("2"));
+    server.leave_spare(6_000_000);
+    assert_eq!(version_changes(&install_and_confirm(system).await), ["other 1 2"]);
+
+    for (policy, on_failure, planned) in [
+        (NoRollbackPolicy::Refuse, OnFailure::RollBack, 0),
+        (NoRollbackPolicy::Refuse, OnFailure::Stay, 2),
+        (NoRollbackPolicy::Allow, OnFailure::RollBack, 2),
+    ] {
+        let rules = |packages: &mut PackageSettings| {
+            (packages.without_way_back, packages.on_failure) = (policy, on_failure);
+        };
+        let report = check_with(layout, rules).await.unwrap();
+        assert_eq!(planned_changes(&report).len(), planned, "{report:?}");
+        assert_eq!(kept_back_lines(&report), ["data: space", "program: space"][planned..]);
+    }
+    let plan = check_and_stage(system).await;
+    let expected = format!("data 1: {} has no room for it", server.disk.0.path().display());
+    assert_eq!(server.unsaved(&plan), [expected]);
+    assert!(!server.room().is_below_reserve());
+    check(layout).await.unwrap();
+    assert!(plans::is_staged(layout, &plan.id), "nothing has changed");
+
+    fs::remove_file(server.ballast()).unwrap();
+    assert_eq!(server.unsaved(&check_and_stage(system).await), [""; 0]);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
+    assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
+}
+
+#[tokio::test]
+async fn nothing_is_staged_into_the_reserve_of_bytes_or_inodes() {
+    let archive = Archive::with(&[noisy_package("app", "1", MB)]);
+    let server = SmallServer::with(&archive, &["app"]);
+    let layout = &server.system.layout;
+    archive.publish(&[noisy_package("app", "2", MB)]);
+    server.leave_spare(900_000);
+    assert_eq!(kept_back_lines(&check(layout).await.unwrap()), ["app: space"]);
+
+    server.leave_spare(-12_000_000);
+    let error = check(layout).await.unwrap_err().to_string();
+    assert!(error.ends_with("is full"), "{error}");
+
+    fs::remove_file(server.ballast()).unwrap();
+    for number in server.room().reserve_inodes..server.room().inodes {
+        fs::write(server.ballast().with_extension(number.to_string()), "").unwrap();
+    }
+    let reason = kept_back_reason(&check(layout).await.unwrap(), "app");
+    assert!(reason.contains(" inodes must be free"), "{reason}");
+}
+
+#[tokio::test]
+async fn saved_packages_are_compressed_and_single_files_are_restored_from_them() {
+    let package = |version: &str| {
+        sized_package("app", version, 8 << 20).file("usr/share/doc/app/news", version.as_bytes())
+    };
+    let archive = Archive::with(&[package("1")]);
+    let system = System::with(&archive, &["app"]);
+    archive.publish(&[package("2")]);
+    let plan = install_and_confirm(&system).await;
+    let kept = UsedSpace::of(&system.layout.plan_dir(&plan.id)).bytes;
+    assert!(kept < MB, "{kept} bytes");
+
+    // Now dpkg does not restore this file.
+    let exclude = "DPkg::Options:: \"--path-exclude=/usr/share/doc/app/news\";\n";
+    system.write("etc/apt/apt.conf.d/exclude", exclude);
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
+    assert_eq!(system.read("usr/share/doc/app/news"), "1");
+}
+
+#[tokio::test]
+async fn the_oldest_rollbacks_go_when_all_together_pass_their_cap() {
+    let archive = Archive::with(&[Package::new("app", "1")]);
+    let system = System::with(&archive, &["app"]);
+    let (layout, mut ids) = (&system.layout, Vec::new());
+    for (version, megabytes, kept) in [("2", 100, 1), ("3", 100, 2), ("4", 100, 2), ("5", 300, 1)] {
+        archive.publish(&[Package::new("app", version)]);
+        let id = check_and_stage(&system).await.id;
+        assert_eq!(apply(&system, &id).await, InstallReport::Applied);
+        let ballast = fs::File::create(layout.rollback_dir(&id).join("ballast")).unwrap();
+        rustix::fs::fallocate(ballast, rustix::fs::FallocateFlags::empty(), 0, megabytes * MB)
+            .unwrap();
+        let marker = UnbootedMarker { boot: "the same".to_owned(), waiting: Vec::new() };
+        unbooted::set_marker(layout, &id, Some(marker)).unwrap();
+        confirm_plan_and_keep_rollback(layout, &id, ROLLBACK_RETENTION).unwrap();
+        ids.insert(0, id);
+        assert_eq!(plans::plans_with_kept_rollback(layout).unwrap(), ids[..kept], "{version}");
+    }
+}
