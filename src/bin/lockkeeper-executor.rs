@@ -24,7 +24,7 @@ use lockkeeper_executor::{
     ExecutorContext, UpdateSettings,
     baseline::{firewall, helper},
     container_images::projects,
-    packages::{at_boot, old_kernels, repair, transaction},
+    packages::{at_boot, old_kernels, repair, space, transaction},
     reboot::kernel_trial::helper::{self as kernel_helper, HelperVerb, KERNEL_SUBCOMMAND},
     serve,
     workloads::{as_user, network_probe},
@@ -126,13 +126,14 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
             let verb = HelperVerb::parse(verb).context("unknown kernel subcommand")?;
             Ok(runtime.block_on(kernel_helper::main(&system_path_layout(), verb))?)
         }
+        [space::FREE_ALL_SPACE_SUBCOMMAND] => Ok(space::free_all_space(&system_path_layout())?),
         ["link-update"] => Ok(at_boot::create_update_link(&system_path_layout())?),
         ["unlink-update"] => Ok(at_boot::remove_update_link(&system_path_layout())?),
         ["system-update"] => Ok(runtime
             .block_on(at_boot::main(&system_path_layout(), package_manager_lock_timeout()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | check-data PLAN UNIT | run-repair | run-old-kernels | \
-             system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB | approve-project DIRECTORY] (started by D-Bus and systemd)"
+             system-update | free-space | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB | approve-project DIRECTORY] (started by D-Bus and systemd)"
         ),
     }
 }

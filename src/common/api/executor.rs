@@ -47,6 +47,9 @@ use crate::{Json, JsonOrEmpty, error::Error, interface::interface, rollback::Rol
 pub struct UpdateCheckReport {
     /// The update to install, or `None` if the node is up to date.
     pub plan: Option<Plan>,
+    /// The plan has packages, and they are not staged.
+    #[serde(default)]
+    pub needs_staging: bool,
     /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBackPackage>,
     /// Whether a reboot is already pending, for any reason.
@@ -87,6 +90,18 @@ pub struct InstalledReview {
     /// The versions of a kernel that has failed its trial outside a cycle.
     #[serde(default)]
     pub failed_kernel: Option<QuarantineEntry>,
+}
+
+/// The reply to `FreeSpace`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FreedSpace {
+    /// Nothing was deleted, because a check or a download is running.
+    Busy,
+    /// The reserve is back, or nothing is left to delete.
+    Done,
+    /// The same, and the staged update is gone.
+    StageDeleted,
 }
 
 /// The reply to `Describe`: the details that were gathered while a plan was staged.
@@ -388,6 +403,8 @@ interface! {
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
     /// have stopped. Also waits for `MissingImageData`, and for `TakeImage`, which ends when its pipe is closed.
     fn cancel_downloads();
+    /// Deletes stages and kept rollbacks, for as long as the disk has less free than the services' reserve.
+    fn free_space() -> Json<FreedSpace>;
     /// Returns the progress of staging, installing or rolling back a plan.
     fn plan_progress as "Progress"(plan: &str) -> Json<Option<UpdateTaskProgress>>;
     /// Returns the maintainer script that an installation, a rollback or a repair is currently

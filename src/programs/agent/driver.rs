@@ -45,6 +45,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     disk::{self, PersistentStateChange, StateFileWriter},
+    disk_reserve,
     error::AgentError,
     fleet_report::FleetReport,
     history::UpdateHistory,
@@ -198,6 +199,7 @@ impl Agent {
         };
         agent.commit_state_machine_step(resumed, now)?;
         tokio::spawn(in_service::watch_services(bus.clone(), snapshot_rx.clone(), sender.clone()));
+        tokio::spawn(disk_reserve::watch_reserve(bus.clone(), snapshot_rx.clone(), sender.clone()));
         tokio::spawn(in_service::answer_roll_calls(
             bus.clone(),
             snapshot_rx.clone(),

@@ -9,6 +9,7 @@ mod accept;
 pub mod alerts;
 mod canary;
 mod disk;
+mod disk_reserve;
 mod driver;
 pub mod error;
 mod executor_calls;
@@ -43,5 +44,6 @@ mod shared_settings;
 mod snapshot;
 mod update_log;
 
-pub use self::{error::AgentError, paths::AgentPaths};
 pub use driver::Agent;
+
+pub use self::{error::AgentError, paths::AgentPaths};

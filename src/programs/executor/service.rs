@@ -7,9 +7,9 @@ use lockkeeper_api::{
     Json, JsonOrEmpty,
     error::Error,
     executor::{
-        Changelog, ExecutorMethods, HookCycleInfo, HooksReport, InstallReport, InstalledReview,
-        MissingImageData, RebootReport, Refusal, RollbackReply, RollbackReport, StagedPlanDetails,
-        UpdateCheckReport,
+        Changelog, ExecutorMethods, FreedSpace, HookCycleInfo, HooksReport, InstallReport,
+        InstalledReview, MissingImageData, RebootReport, Refusal, RollbackReply, RollbackReport,
+        StagedPlanDetails, UpdateCheckReport,
     },
     rollback::RollbackPreview,
 };
@@ -51,7 +51,7 @@ use super::{
     lock::gone,
     object::AuthorizedCall,
     packages::{
-        apply, at_boot, denied, describe, old_kernels, repair, rollback, stage, unfinished,
+        apply, at_boot, denied, describe, old_kernels, repair, rollback, space, stage, unfinished,
     },
     quarantine,
     reboot::{heartbeat, kernel_trial, request, soft, stale},
@@ -239,6 +239,10 @@ impl ExecutorMethods for AuthorizedCall {
                 reason: "no update that can be undone is under way".to_owned(),
             },
         })
+    }
+
+    async fn free_space(&self) -> Result<Json<FreedSpace>, Error> {
+        json_reply(&space::free_space(self).await?)
     }
 
     async fn cancel_downloads(&self) -> Result<(), Error> {

@@ -40,8 +40,11 @@ impl WorkLock {
         work: impl Future<Output = Result<T, Error>>,
         clean_up: impl Future<Output = ()>,
     ) -> Result<T, Error> {
-        let error =
-            || Error::Failed("cancelled for an update or reboot of this machine".to_owned());
+        let error = || {
+            Error::Failed(
+                "cancelled for an update or reboot of this machine, or for a full disk".to_owned(),
+            )
+        };
         let mut cancelled = std::pin::pin!(self.cancel.notified());
         let _guard = tokio::select! {
             biased;

@@ -19,13 +19,14 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
-    ExpectedPlanState, PackageChangelog, PackageDbStatus, PackageFuture, PackageManager,
-    ResolvedUpdates, SelectionCriteria, TransactionRefusal, durable,
+    ExpectedPlanState, InstallationNeeds, PackageChangelog, PackageDbStatus, PackageFuture,
+    PackageManager, ResolvedUpdates, SelectionCriteria, TransactionRefusal, durable,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 
 use super::{
     AptError, apt_get, broken_sources, changelog, channel_packages, cpu_variants, etckeeper,
+    footprint::{Footprint, Steps},
     installed, old_kernels, owners, pinned, reboot_flag, refresh, release_upgrade, repair,
     repository, resolve, rollback, soaking, sources, space, stage, stale_lists, statoverride,
     transaction,
@@ -95,6 +96,14 @@ impl PackageManager for Apt<'_> {
                 None => etckeeper::find_etckeeper_refusal(self.layout).await,
                 found => found,
             }
+        }
+        .boxed()
+    }
+
+    fn installation_needs<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, InstallationNeeds> {
+        async move {
+            let footprint = Footprint::of_staged(self.layout, plan).await?;
+            Ok(InstallationNeeds { disk: footprint.needs(plan, Steps::Installation) })
         }
         .boxed()
     }

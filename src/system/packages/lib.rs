@@ -169,6 +169,12 @@ pub struct PackageChangelog {
     pub urgency: Option<String>,
 }
 
+/// What the installation of a staged plan needs. Nothing is known for dnf, whose own test looks at the disks.
+#[derive(Clone, Debug, Default)]
+pub struct InstallationNeeds {
+    pub disk: Vec<file_system::SpaceRequirement>,
+}
+
 /// The operations that apt and dnf each implement for the system that they manage. The bookkeeping
 /// around them (which plan is staged, how often a transaction was attempted, and its result) is
 /// shared, and lives in [`plans`] and [`stage`].
@@ -197,6 +203,11 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         _id: &'a PlanId,
     ) -> BoxFuture<'a, Option<TransactionRefusal>> {
         std::future::ready(None).boxed()
+    }
+
+    /// Estimates what the installation of a staged plan needs besides its stage.
+    fn installation_needs<'a>(&'a self, _plan: &'a Plan) -> PackageFuture<'a, InstallationNeeds> {
+        Box::pin(ready(Ok(InstallationNeeds::default())))
     }
 
     /// Returns whether the plan's staged packages and its saved rollback are still intact.

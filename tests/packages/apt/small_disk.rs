@@ -5,7 +5,10 @@ use std::{fs, io::Read as _, path::PathBuf};
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::cycle::confirm::confirm_plan_and_keep_rollback;
+use lockkeeper_executor::{
+    cycle::confirm::confirm_plan_and_keep_rollback,
+    packages::space::{free_all_space, restore_reserve},
+};
 use lockkeeper_host::room::Room;
 use lockkeeper_packages::{
     file_system::UsedSpace,
@@ -211,4 +214,33 @@ async fn the_oldest_rollbacks_go_when_all_together_pass_their_cap() {
         ids.insert(0, id);
         assert_eq!(plans::plans_with_kept_rollback(layout).unwrap(), ids[..kept], "{version}");
     }
+}
+
+#[tokio::test]
+async fn the_stage_and_then_the_kept_rollback_are_given_back_but_never_an_update_on_trial() {
+    let archive = Archive::with(&[noisy_package("app", "1", 2 * MB)]);
+    let server = SmallServer::with(&archive, &["app"]);
+    let (system, layout) = (&server.system, &server.system.layout);
+    archive.publish(&[noisy_package("app", "2", 2 * MB)]);
+    let kept = install_and_confirm(system).await.id;
+    archive.publish(&[noisy_package("app", "3", 2 * MB)]);
+    let staged = check_and_stage(system).await.id;
+    for (spare, is_deleted, is_staged, kept) in [
+        (100_000, false, true, Some(&kept)),
+        (-100_000, true, false, Some(&kept)),
+        (-100_000, false, false, None),
+    ] {
+        server.leave_spare(spare);
+        assert_eq!(restore_reserve(layout).unwrap(), is_deleted);
+        assert_eq!(plans::is_staged(layout, &staged), is_staged);
+        assert_eq!(plans::plan_with_kept_rollback(layout).unwrap().as_ref(), kept);
+        assert!(!server.room().is_below_reserve());
+    }
+
+    fs::remove_file(server.ballast()).unwrap();
+    assert!(check(layout).await.unwrap().needs_staging);
+    check_and_stage(system).await;
+    assert_eq!(apply(system, &staged).await, InstallReport::Applied);
+    free_all_space(layout).unwrap();
+    assert_eq!(roll_back(system, &staged).await, RollbackReport::Undone);
 }

@@ -68,6 +68,7 @@ fn event_index(event: &Event) -> usize {
         Event::RetryFacts(_) => 25,
         Event::Ordered { .. } => 26,
         Event::GroupRecovered => 27,
+        Event::StageDeleted => 28,
     }
 }
 
@@ -140,7 +141,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        28,
+        29,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 29);
 }

@@ -84,6 +84,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("losses accepted", Event::LossesAccepted(["web.service".to_owned()].into())),
         ("images pulled", pulled(&["shop"])),
         ("old code unknown", Event::OldCode(None)),
+        ("stage deleted", Event::StageDeleted),
         ("names matched", Event::NamesMatched(NamedPackages::default())),
         ("no late failure", Event::LateFailure(None)),
         ("group recovered", Event::GroupRecovered),

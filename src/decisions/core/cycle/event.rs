@@ -78,6 +78,8 @@ pub enum Event {
     NamesMatched(NamedPackages),
     /// The changes that are found in the background have been looked for.
     ChangesFound(FoundChanges),
+    /// The files of the staged plan are gone.
+    StageDeleted,
     /// An effect has completed.
     Done { id: EffectId, outcome: EffectOutcome },
 }

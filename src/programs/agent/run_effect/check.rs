@@ -82,6 +82,7 @@ pub(super) async fn check_for_updates(
     };
     let UpdateCheckReport {
         plan,
+        needs_staging,
         kept_back,
         reboot,
         choice,
@@ -101,8 +102,12 @@ pub(super) async fn check_for_updates(
     }
     let source_broken = notes.iter().any(|note| note.has_code(VerdictCode::SourceSilent));
     context.send_package_news(PackageNews::Available(plan.clone(), kept_back.clone()));
-    if let Some(staged) = staged {
-        staged.send_cves(&context, &executor).await;
+    match staged {
+        Some(staged) if needs_staging && staged.is_of(plan.as_ref()) => {
+            let _ = context.inputs.send(DriverInput::Event(Event::StageDeleted));
+        }
+        Some(staged) => staged.send_cves(&context, &executor).await,
+        None => {}
     }
     context.send_stale_process_report(stale);
     context.omaha.report_channel_check(context.settings.channel.as_ref(), release.as_ref());

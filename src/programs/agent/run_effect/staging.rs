@@ -55,6 +55,10 @@ impl StagingContents {
         Some(Self { plan: plan.clone(), unread_changelogs: pending.unread_changelogs(plan) })
     }
 
+    pub(super) fn is_of(&self, plan: Option<&Plan>) -> bool {
+        plan.is_some_and(|plan| plan.id == self.plan.id)
+    }
+
     /// Tells the driver which CVEs the staged packages fix. A failure must not hold up the update.
     pub(super) async fn send_cves(self, context: &EffectContext, executor: &ExecutorProxy<'_>) {
         if self.unread_changelogs.is_empty() {

@@ -2,8 +2,13 @@
 
 use lockkeeper_api::{error::Error, executor::Refusal};
 use lockkeeper_core::{cycle::blocker::CycleBlockerKind, packages::plan::PlanId};
+use lockkeeper_packages::{PackageError, TransactionRefusal, file_system::find_shortage, plans};
 
-use crate::{context::ExecutorContext, packages::apply, reboot::request, workloads::config_test};
+use crate::{
+    context::ExecutorContext, conversions::or_dbus_package_error,
+    package_manager::detect_package_manager, packages::apply, reboot::request,
+    workloads::config_test,
+};
 
 /// Returns why `plan` cannot be installed. Without one, returns why the machine should not reboot.
 pub(crate) async fn find(
@@ -14,6 +19,26 @@ pub(crate) async fn find(
     if let Some(blocker) = apply::find_plan_blocker(context, &plan).await? {
         return Ok(Some(Refusal::other(&blocker)));
     }
+    if let Some(refusal) = or_dbus_package_error(find_lack(context, &plan).await)? {
+        return Ok(Some(refusal));
+    }
     let failures = config_test::find_config_test_plan_refusal(context, &plan).await;
     Ok(failures.map(|reason| Refusal::new(CycleBlockerKind::ConfigTest, reason)))
+}
+
+/// Returns what the machine lacks to begin the installation of the packages of plan `id`.
+async fn find_lack(
+    context: &ExecutorContext,
+    id: &PlanId,
+) -> Result<Option<Refusal>, PackageError> {
+    let layout = &context.layout;
+    let plan = plans::load_stored_plan(layout, id)?;
+    if plan.image.is_some() || plans::is_plan_in_use(layout, id) {
+        return Ok(None);
+    }
+    if !plans::is_staged(layout, id) {
+        return Ok(Some(Refusal::other(&TransactionRefusal::NotStaged(plan.id))));
+    }
+    let needs = detect_package_manager(layout)?.installation_needs(&plan).await?;
+    Ok(find_shortage(needs.disk)?.map(|shortage| Refusal::other(&shortage)))
 }

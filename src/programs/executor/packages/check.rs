@@ -63,6 +63,9 @@ pub async fn check_for_package_updates(
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();
     notes.extend(warnings);
     Ok(UpdateCheckReport {
+        needs_staging: plan
+            .as_ref()
+            .is_some_and(|plan| plan.image.is_none() && !plans::is_staged(layout, &plan.id)),
         plan,
         kept_back,
         reboot,

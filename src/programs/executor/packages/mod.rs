@@ -13,6 +13,7 @@ pub(crate) mod earlier;
 pub mod old_kernels;
 pub mod repair;
 pub mod rollback;
+pub mod space;
 pub mod stage;
 mod staged_plan;
 pub mod transaction;

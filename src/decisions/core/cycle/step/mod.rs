@@ -158,6 +158,7 @@ impl<'a> StateMachine<'a> {
             Event::LateFailure(found) => self.note_late_failure(found.map(|found| *found)),
             Event::NamesMatched(named) => self.note_named_packages(named),
             Event::ChangesFound(found) => _ = self.replace_found_changes(found),
+            Event::StageDeleted => self.forget_deleted_stage(),
             Event::Done { id, outcome } => self.handle_effect_outcome(id, outcome),
         }
     }

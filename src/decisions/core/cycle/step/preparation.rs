@@ -78,6 +78,14 @@ impl StateMachine<'_> {
         }
     }
 
+    /// A cycle that has begun learns of it from the executor, before its drain.
+    pub(super) fn forget_deleted_stage(&mut self) {
+        if self.state.phase.job().is_none() {
+            self.state.staged = None;
+        }
+        self.state.preparation.requested = true;
+    }
+
     pub(super) fn handle_check_or_staging_outcome(&mut self, outcome: EffectOutcome) {
         match (self.state.preparation.task.clone(), outcome) {
             (
