@@ -14,6 +14,7 @@ pub mod error_quote;
 pub mod foreground;
 pub mod hardware;
 pub mod layout;
+pub mod memory;
 pub mod mounts;
 pub mod node;
 pub mod os_release;

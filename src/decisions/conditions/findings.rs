@@ -176,6 +176,9 @@ finding_codes! {
     /// Packages of the staged update could not be saved, so a rollback cannot restore them.
     /// `rebootctl plan` lists them, with the reasons.
     NoRollback = "no-rollback", Warning;
+    /// The machine has [too little memory or disk space](small-servers.md) for common updates, so
+    /// they will wait.
+    SmallMachine = "small-machine", Warning;
     /// `/var/lib/lockkeeper-executor` is a symbolic link, so systemd does not start the executor.
     /// The commands replace it with a bind mount.
     FolderMoved = "folder-moved", Trouble;

@@ -312,6 +312,10 @@ verdict_codes! {
     /// expired, the clock has jumped backwards, or other rules have chosen it. The machine is not
     /// drained for it, and the next successful check replaces it.
     PlanRefused = "plan-refused", Transient, "plan refused";
+    /// There is [too little memory](small-servers.md#memory) to install the update without the risk
+    /// that the kernel kills a service. It begins as soon as there is enough.
+    LowMemory = "low-memory", Stuck, "too little memory",
+        run("Add swap, or stop a service. For the commands", "rebootctl doctor");
     /// The machine runs on battery, and `blockers.battery` is `"wait"`.
     OnBattery = "on-battery", Transient, "on battery";
     /// Alerts fire at `blockers.alerts_url`.

@@ -55,6 +55,10 @@ pub struct DoctorMachineFacts {
     pub ignores_outages: bool,
     /// An encrypted volume for which the boot may wait, on a machine that reboots by itself.
     pub passphrase: Option<String>,
+    /// The bytes that are available in memory and swap, if that is known.
+    pub available_memory: Option<u64>,
+    /// The file systems that updates write to, each with the bytes that are free beyond the services' reserve.
+    pub spare_disk_space: BTreeMap<String, u64>,
     /// An etcd credential file that the calling user may not read, so that etcd was not examined.
     pub credential_denied: Option<String>,
     /// A message if the kernel comes from a repository that `packages.origins` excludes. It ends

@@ -87,6 +87,8 @@ mod testing {
             executor_dir_symlink: None,
             volatile_root: None,
             passphrase: None,
+            available_memory: None,
+            spare_disk_space: std::collections::BTreeMap::new(),
             new_defaults: Vec::new(),
             kept_by_mistake: Vec::new(),
             ignores_outages: false,

@@ -3,7 +3,8 @@
 
 use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::{
-    cycle::failure_reason,
+    cycle::{failure_reason, verdict::VerdictCode},
+    packages::memory::HeaviestStep,
     text::{abbreviated_list, sanitize_to_one_line, shell_quote},
 };
 
@@ -13,6 +14,16 @@ use super::{
     finding::{DoctorFinding, finding},
     problems, updater_conflicts,
 };
+
+/// What a point release of a small server takes at its peak.
+const ROOM_FOR_UPDATES_BYTES: u64 = 300_000_000;
+const SWAP_FILE_BYTES: u64 = 300 << 20;
+/// btrfs swaps only to a file without copy-on-write.
+const ADD_SWAP_FILE: &str = "f=/swap.lockkeeper; touch $f; chmod 600 $f; chattr +C $f 2> /dev/null; \
+    dd if=/dev/zero of=$f bs=1M count=300 && mkswap $f && swapon $f && \
+    echo \"$f none swap sw,nofail 0 0\" >> /etc/fstab";
+const LIST_MEMORY_USERS: &str =
+    "ps -eo rss,unit,comm --sort=-rss | head  # the disk has no room for a swap file";
 
 pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<DoctorFinding> {
     let agent_facts = machine.agent.as_ref().ok();
@@ -24,6 +35,7 @@ pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<Doctor
         executor_dir_symlink_finding(machine),
         volatile_root_finding(machine),
         passphrase_finding(machine),
+        little_memory_finding(machine),
         new_defaults_finding(machine),
         kept_by_mistake_finding(machine),
         kernel_origin_excluded_finding(machine),
@@ -38,6 +50,7 @@ pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<Doctor
     .into_iter()
     .chain(file_findings)
     .flatten()
+    .chain(machine.spare_disk_space.iter().filter_map(little_disk_finding))
     .chain(machine.credential_denied.as_deref().map(credential_denied_finding))
     .chain(machine.half_linked_drains.iter().map(HalfLinkedDrain::diagnose))
     .chain(machine.missing_cluster_hooks.iter().map(|name| missing_cluster_hook_finding(name)))
@@ -171,6 +184,33 @@ fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     Some(
         finding(FindingCode::BootPassphrase, text).with_commands(["rebootctl init --reboot never"]),
     )
+}
+
+fn little_memory_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let agent = machine.agent.as_ref().ok();
+    let waits = agent
+        .is_some_and(|agent| agent.verdicts.iter().any(|why| why.has_code(VerdictCode::LowMemory)));
+    let available = machine.available_memory?;
+    let lack = HeaviestStep::Locales
+        .describe_lack(available)
+        .or_else(|| HeaviestStep::KernelModules.describe_lack(available).filter(|_| waits))?;
+    let text = format!("some updates will wait for memory: {lack}");
+    let has_room = machine.spare_disk_space.get("/").is_none_or(|spare| *spare > SWAP_FILE_BYTES);
+    let command = if has_room { ADD_SWAP_FILE } else { LIST_MEMORY_USERS };
+    Some(finding(FindingCode::SmallMachine, text).with_commands([command]))
+}
+
+fn little_disk_finding((mount, spare): (&String, &u64)) -> Option<DoctorFinding> {
+    let text = format!(
+        "{mount} has {} MB free beyond the services' reserve, so large updates will come in batches, or wait",
+        spare / 1_000_000
+    );
+    let commands = [
+        "apt-get clean".to_owned(),
+        format!("du -xh --max-depth=2 {} | sort -h | tail", shell_quote(mount)),
+    ];
+    (*spare < ROOM_FOR_UPDATES_BYTES)
+        .then(|| finding(FindingCode::SmallMachine, text).with_commands(commands))
 }
 
 fn ignored_outages_finding() -> DoctorFinding {
@@ -325,6 +365,16 @@ mod tests {
         });
         assert_finding("clock-unsynchronised", Warning, |facts| {
             facts.clock_synchronised = Ok(false);
+        });
+        assert_finding("machine-well", FindingSeverity::Ok, |facts| {
+            facts.available_memory = Some(200_000_000);
+            facts.spare_disk_space.insert("/".into(), 300_000_000);
+        });
+        assert_finding("small-machine", Warning, |facts| {
+            facts.available_memory = Some(150_000_000);
+        });
+        assert_finding("small-machine", Warning, |facts| {
+            facts.spare_disk_space.insert("/var".into(), 0);
         });
         assert_finding("clock-unknown", Note, |facts| {
             facts.clock_synchronised = Err("no such name".into());

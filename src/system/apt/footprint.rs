@@ -1,8 +1,11 @@
-//! Estimates the disk space and the inodes that a plan, or a part of it, needs.
+//! Estimates the disk space, the inodes and the memory that a plan, or a part of it, needs.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt};
 
-use lockkeeper_core::packages::plan::{PackageChange, PackageRemoval, Plan};
+use lockkeeper_core::packages::{
+    memory::HeaviestStep,
+    plan::{PackageChange, PackageRemoval, Plan},
+};
 use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point};
 use lockkeeper_packages::file_system::{SpaceRequirement, UsedSpace};
 
@@ -49,6 +52,7 @@ struct PackageFootprint {
     is_kernel: bool,
     /// Whether installing the package regenerates the initramfs.
     rebuilds_initramfs: bool,
+    heaviest_step: HeaviestStep,
 }
 
 impl PackageFootprint {
@@ -105,6 +109,7 @@ impl<'a> Footprint<'a> {
                 ))
             })
             .collect();
+        let boot = KernelBootDirUsage::measure(layout);
         let size = |wanted: PackageChange| {
             let identity = (wanted.name.as_str(), wanted.arch.as_str(), wanted.to.as_str());
             let new = bytes.get(&identity).copied().unwrap_or(0);
@@ -114,24 +119,40 @@ impl<'a> Footprint<'a> {
                 |kind| installed::read_dpkg_info_file(layout, &wanted.name, &wanted.arch, kind);
             let list = current.and_then(|_| info("list"));
             let files = list.map(|list| list.lines().count() as u64);
+            let scripts = ["postinst", "triggers"].map(|kind| info(kind).unwrap_or_default());
+            let calls = |program| scripts.iter().any(|text| text.contains(program));
+            let is_kernel =
+                wanted.size > 0 && kernel_release_from_package_name(&wanted.name).is_some();
+            let rebuilds_initramfs = calls("update-initramfs");
+            let has_sources =
+                wanted.name.ends_with("-dkms") || wanted.name.starts_with("linux-headers-");
+            let has_locales = calls("locale-gen") || calls("install-language-pack");
+            let exists = |path| layout.path_under_root(path).exists();
+            let heaviest_step = if has_sources && exists("usr/sbin/dkms") {
+                HeaviestStep::KernelModules
+            } else if has_locales && exists("usr/lib/locale/locale-archive") {
+                HeaviestStep::Locales
+            } else if is_kernel || (rebuilds_initramfs && boot.initramfs > 0) {
+                HeaviestStep::Initramfs
+            } else {
+                HeaviestStep::Unpacking
+            };
             let footprint = PackageFootprint {
                 download_bytes: wanted.size,
                 new_bytes: new,
                 old_bytes: current.map_or(0, |current| current.bytes),
                 files: files.unwrap_or(new / ESTIMATED_BYTES_PER_FILE),
                 is_new: current.is_none(),
-                is_kernel: wanted.size > 0
-                    && kernel_release_from_package_name(&wanted.name).is_some(),
-                rebuilds_initramfs: ["postinst", "triggers"]
-                    .iter()
-                    .any(|kind| info(kind).is_some_and(|text| text.contains("update-initramfs"))),
+                is_kernel,
+                rebuilds_initramfs,
+                heaviest_step,
             };
             (wanted.name_arch_key(), footprint)
         };
         Ok(Self {
             layout,
             packages: all_changes(plan).map(size).collect(),
-            boot: KernelBootDirUsage::measure(layout),
+            boot,
             configuration_bytes: capture::measure_configuration(layout)?.0,
             cache_bytes: UsedSpace::of(&layout.apt_cache_path()).bytes,
         })
@@ -161,6 +182,10 @@ impl<'a> Footprint<'a> {
             system_requirement(layout, &sizes),
             self.boot.requirement(layout, &sizes),
         ]
+    }
+
+    pub fn heaviest_step(&self) -> HeaviestStep {
+        self.packages.values().map(|size| size.heaviest_step).max().unwrap_or_default()
     }
 
     /// Returns what the installation needs if a file system snapshot keeps the files that it replaces.

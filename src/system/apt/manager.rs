@@ -103,7 +103,10 @@ impl PackageManager for Apt<'_> {
     fn installation_needs<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, InstallationNeeds> {
         async move {
             let footprint = Footprint::of_staged(self.layout, plan).await?;
-            Ok(InstallationNeeds { disk: footprint.needs(plan, Steps::Installation) })
+            Ok(InstallationNeeds {
+                disk: footprint.needs(plan, Steps::Installation),
+                heaviest_step: footprint.heaviest_step(),
+            })
         }
         .boxed()
     }

@@ -18,6 +18,7 @@ use lockkeeper_core::{
     health::Evidence,
     packages::{
         kept_back::KeptBackPackage,
+        memory::HeaviestStep,
         named::NamedPackages,
         origin::LinuxDistribution,
         plan::{PackageChange, Plan, PlanId},
@@ -169,10 +170,11 @@ pub struct PackageChangelog {
     pub urgency: Option<String>,
 }
 
-/// What the installation of a staged plan needs. Nothing is known for dnf, whose own test looks at the disks.
+/// What the installation of a staged plan needs. dnf leaves the disks to its own test.
 #[derive(Clone, Debug, Default)]
 pub struct InstallationNeeds {
     pub disk: Vec<file_system::SpaceRequirement>,
+    pub heaviest_step: HeaviestStep,
 }
 
 /// The operations that apt and dnf each implement for the system that they manage. The bookkeeping

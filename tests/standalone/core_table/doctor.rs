@@ -83,6 +83,8 @@ pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
         kept_by_mistake: Vec::new(),
         ignores_outages: false,
         passphrase: None,
+        available_memory: None,
+        spare_disk_space: std::collections::BTreeMap::new(),
         mode: Ok(UpdateStrategyKind::Fleet),
         agent: Ok(agent),
         clock_synchronised: Ok(true),

@@ -55,6 +55,8 @@ pub enum CycleBlockerKind {
     /// Another machine is the first to try a version.
     #[serde(rename = "first-trial")]
     FirstUse,
+    /// The installation could make the kernel kill a service.
+    Memory,
     /// A required health check cannot be run, so recording would fail after the drain.
     Checks,
 }
@@ -79,6 +81,10 @@ impl CycleBlockerKind {
             Self::Group => Verdict::new(VerdictCode::GroupDegraded, text),
             Self::FirstUse => Verdict::new(VerdictCode::FirstUse, text),
             Self::Checks => Verdict::new(VerdictCode::RecordFailed, text),
+            Self::Memory => Verdict::new(
+                VerdictCode::LowMemory,
+                format!("the update waits, because {text}: add swap, or stop a service"),
+            ),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
             Self::Power => Verdict::new(VerdictCode::OnBattery, format!("on battery: {text}")),
@@ -104,7 +110,7 @@ impl CycleBlockerKind {
             Self::Units => "which units are running",
             Self::Alerts => "which alerts are firing",
             Self::Work => "whether jobs or deployments are running",
-            Self::Plan => "whether the staged update can be installed",
+            Self::Plan | Self::Memory => "whether the staged update can be installed",
             Self::Rollback => "whether the update can be rolled back",
             Self::ConfigTest => "whether all services could start again",
             Self::Kernel | Self::Quarantined => "whether the next boot would work",

@@ -6,6 +6,7 @@ pub mod earlier;
 pub mod forward_only;
 pub mod kept_back;
 pub mod kernel_name;
+pub mod memory;
 pub mod named;
 pub mod old_code;
 pub mod origin;

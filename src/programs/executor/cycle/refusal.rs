@@ -1,13 +1,15 @@
 //! The `FindRefusal` method, which the agent calls so that it drains no machine for nothing.
 
 use lockkeeper_api::{error::Error, executor::Refusal};
+use lockkeeper_config::settings::ApplyMode;
 use lockkeeper_core::{cycle::blocker::CycleBlockerKind, packages::plan::PlanId};
+use lockkeeper_host::memory::available_memory;
 use lockkeeper_packages::{PackageError, TransactionRefusal, file_system::find_shortage, plans};
 
 use crate::{
     context::ExecutorContext, conversions::or_dbus_package_error,
     package_manager::detect_package_manager, packages::apply, reboot::request,
-    workloads::config_test,
+    rules::UpdateSettings, workloads::config_test,
 };
 
 /// Returns why `plan` cannot be installed. Without one, returns why the machine should not reboot.
@@ -40,5 +42,13 @@ async fn find_lack(
         return Ok(Some(Refusal::other(&TransactionRefusal::NotStaged(plan.id))));
     }
     let needs = detect_package_manager(layout)?.installation_needs(&plan).await?;
-    Ok(find_shortage(needs.disk)?.map(|shortage| Refusal::other(&shortage)))
+    if let Some(shortage) = find_shortage(needs.disk)? {
+        return Ok(Some(Refusal::other(&shortage)));
+    }
+    // No service runs while a boot installs the update.
+    let is_online = UpdateSettings::read(&context.config_root)
+        .is_none_or(|rules| rules.packages.apply == ApplyMode::Online);
+    let available = available_memory(layout.root()).filter(|_| is_online);
+    let lack = available.and_then(|bytes| needs.heaviest_step.describe_lack(bytes));
+    Ok(lack.map(|reason| Refusal::new(CycleBlockerKind::Memory, reason)))
 }

@@ -22,7 +22,14 @@ use lockkeeper_doctor::{
 };
 use lockkeeper_fleet::{incidents::find_incidents, problems::DEFAULT_UNCHECKED_AFTER};
 use lockkeeper_host::{
-    accounts::UnixCredentials, clock, layout::SystemPathLayout, node, volatile_root,
+    accounts::UnixCredentials,
+    clock,
+    layout::{EXECUTOR_STATE_DIR, SystemPathLayout},
+    memory::available_memory,
+    mounts::mount_point,
+    node,
+    room::Room,
+    volatile_root,
 };
 use lockkeeper_lock::{
     LockStore, NodeRecord,
@@ -187,6 +194,8 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
                         && settings.reboot.when != RebootTimes::Manual
                 })
             }),
+        available_memory: available_memory(root),
+        spare_disk_space: spare_disk_space(),
         kept_by_mistake: find_kept_by_mistake(root, &new_defaults),
         new_defaults,
         ignores_outages: settings
@@ -412,6 +421,17 @@ async fn fetch_reboot_outlook(bus: &zbus::Connection) -> Option<RebootOutlook> {
 async fn packages_without_rollback() -> Option<Vec<String>> {
     let details = agent_status_proxy().await.ok()?.staged_plan_details().await.ok()?;
     Some(details.parse().ok()??.without_rollback)
+}
+
+fn spare_disk_space() -> BTreeMap<String, u64> {
+    let spare = |dir: &str| {
+        let (mount, room) = (mount_point(Path::new(dir)), Room::measure(Path::new(dir)).ok()?);
+        Some((mount.display().to_string(), room.bytes.saturating_sub(room.reserve_bytes)))
+    };
+    // No package is installed into a system image.
+    let is_image =
+        SystemPathLayout::for_running_system(Path::new(EXECUTOR_STATE_DIR)).is_in_image_slot();
+    [EXECUTOR_STATE_DIR, "/usr", "/"].into_iter().filter(|_| !is_image).filter_map(spare).collect()
 }
 
 /// Returns a message for each health check or command probe whose program cannot be run. The files
