@@ -128,6 +128,18 @@ pub struct StagedPlanDetails {
     /// Whether the plan's kernel gets a trial boot, or why not, as a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kernel_trial: Option<String>,
+    /// The disk space that the plan's packages take.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<PlanDiskSpace>,
+}
+
+/// The bytes that a staged plan takes on all file systems together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanDiskSpace {
+    /// The new and the saved packages.
+    pub staged: u64,
+    /// An estimate of what the installation takes besides, at its peak.
+    pub installation: u64,
 }
 
 /// The details of one package in a staged plan.

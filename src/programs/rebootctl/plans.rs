@@ -6,7 +6,7 @@ use std::fmt::Write;
 use jiff::Timestamp;
 use lockkeeper_api::{
     agent::{AgentStatusDoc, CheckAndStageDoc},
-    executor::{Changelog, PackageDetails, StagedPlanDetails},
+    executor::{Changelog, PackageDetails, PlanDiskSpace, StagedPlanDetails},
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
@@ -100,6 +100,7 @@ pub(super) fn describe_consequences(
         .map(|removed| format!("{removed} will be removed by this update"))
         .collect();
     if let Some(details) = details {
+        notes.extend(details.disk.map(describe_disk_space));
         notes.extend(details.kernel_trial.iter().map(ToString::to_string));
         notes.extend(
             details.without_rollback.iter().map(|missing| format!("cannot roll back {missing}")),
@@ -116,6 +117,15 @@ pub(super) fn describe_consequences(
         format!("old kernels will be removed once this machine is healthy after the update: {old}")
     }));
     notes
+}
+
+fn describe_disk_space(PlanDiskSpace { staged, installation }: PlanDiskSpace) -> String {
+    let now =
+        format!("the update and its rollback take {} of disk space", format_byte_size(staged));
+    match installation {
+        0 => now,
+        more => format!("{now}, and the installation needs up to {} more", format_byte_size(more)),
+    }
 }
 
 fn format_container_updates(updates: &[Change]) -> String {
@@ -265,6 +275,7 @@ mod tests {
             skipped_files: Vec::new(),
             old_kernels: vec!["linux-image-1".to_owned(), "linux-modules-1".to_owned()],
             kernel_trial: None,
+            disk: Some(PlanDiskSpace { staged: 7_000_000, installation: 12_000_000 }),
         };
         let text = super::format_update_plan(&plan, Some(&details));
         let lines: Vec<_> = text.lines().collect();
@@ -276,6 +287,7 @@ mod tests {
         let staged = format!("staged {} of release 2026.9.0: 2 packages, 3.0 MB", plan.id.short());
         assert!(lines.contains(&staged.as_str()), "{text}");
         let last = [
+            "the update and its rollback take 7.0 MB of disk space, and the installation needs up to 12.0 MB more",
             "cannot roll back web 1: gone",
             "old kernels will be removed once this machine is healthy after the update: linux-image-1, linux-modules-1",
         ];

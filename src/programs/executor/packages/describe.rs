@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_api::executor::{
-    Changelog, PackageDetails, PackageRollbackMethod, StagedPlanDetails,
+    Changelog, PackageDetails, PackageRollbackMethod, PlanDiskSpace, StagedPlanDetails,
 };
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_fleet::pending::{CvesByPackage, find_cve_ids};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
-    PackageError, plans,
+    PackageError,
+    file_system::{SpaceRequirement, UsedSpace},
+    plans,
     rollback_plan::{RestoreMethod, RollbackEntry},
 };
 
@@ -44,6 +46,13 @@ pub async fn describe_staged_plan(
     }
     let rollback = rollback.unwrap_or_default();
     let release = plans::load_plan_channel_release(layout, id)?.map(|source| source.version);
+    let mut disk = None;
+    if plan.image.is_none() && plans::is_staged(layout, id) {
+        let needs = manager.installation_needs(&plan).await?.disk;
+        let all = needs.iter().fold(SpaceRequirement::default(), SpaceRequirement::plus);
+        let staged = UsedSpace::of(&layout.plan_dir(id)).bytes;
+        disk = Some(PlanDiskSpace { staged, installation: all.bytes + all.peak_bytes });
+    }
     let old_kernels = Vec::new();
     Ok(StagedPlanDetails {
         id: id.clone(),
@@ -54,6 +63,7 @@ pub async fn describe_staged_plan(
         skipped_files: rollback.skipped_files,
         old_kernels,
         kernel_trial: kernel_trial::describe_plan(layout, &plan),
+        disk,
     })
 }
 
