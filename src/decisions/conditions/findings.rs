@@ -173,9 +173,6 @@ finding_codes! {
     /// The kernel comes from an archive that `packages.origins` excludes (Proxmox VE, Raspberry Pi
     /// OS, Armbian). The command is the line that allows it.
     KernelLeftOut = "kernel-left-out", Warning;
-    /// Packages of the staged update could not be saved, so a rollback cannot restore them.
-    /// `rebootctl plan` lists them, with the reasons.
-    NoRollback = "no-rollback", Warning;
     /// The machine has [too little memory or disk space](small-servers.md) for common updates, so
     /// they will wait.
     SmallMachine = "small-machine", Warning;

@@ -129,6 +129,10 @@ verdict_codes! {
     /// One update [does not fit on the disk](installing.md#not-enough-disk-space); all others are
     /// installed. The text says on which file system, and how to free space.
     NoRoom = "no-room", Stuck, "no room for an update";
+    /// Packages of the staged update [cannot be rolled back](rollback.md#a-package-cannot-be-saved),
+    /// for example because the disk has no room to save them. It is installed anyway.
+    NoRollback = "no-rollback", Warning, "no rollback",
+        run("To see the packages, and why", "rebootctl plan");
     /// An update is younger than its [minimum age](urgent.md#a-minimum-age).
     AgeWaits = "age-waits", Normal, "waiting for a minimum age";
     /// Nothing will be installed, but a security update is available: your rules or a canary keep

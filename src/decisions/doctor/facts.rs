@@ -64,8 +64,6 @@ pub struct DoctorMachineFacts {
     /// A message if the kernel comes from a repository that `packages.origins` excludes. It ends
     /// with the setting that would include the repository.
     pub kernel_origin_excluded: Option<String>,
-    /// The packages of the staged plan that cannot be rolled back, each with version and reason.
-    pub without_rollback: Vec<String>,
     /// One message for each of the administrator's health checks that is already failing.
     pub failing_checks: Vec<String>,
     /// One message for each workload that any reboot would lose or bring into conflict with

@@ -95,7 +95,7 @@ mod testing {
             credential_denied: None,
             unusable_files: Vec::new(),
             kernel_origin_excluded: None,
-            without_rollback: Vec::new(),
+
             workloads_at_risk: Vec::new(),
         }
     }

@@ -3,7 +3,7 @@
 
 use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::{
-    cycle::{failure_reason, verdict::VerdictCode},
+    cycle::verdict::VerdictCode,
     packages::memory::HeaviestStep,
     text::{abbreviated_list, sanitize_to_one_line, shell_quote},
 };
@@ -57,7 +57,6 @@ pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<Doctor
     .chain(machine.unusable_files.iter().map(unusable_file_finding))
     .chain(explained.iter().filter_map(problems::note_finding))
     .chain(updater_conflicts::diagnose_updater_conflicts(machine))
-    .chain(no_package_rollback_finding(machine))
     .chain(machine.failing_checks.iter().map(failing_health_check_finding))
     .chain(machine.workloads_at_risk.iter().map(workload_at_risk_finding))
     .collect();
@@ -277,17 +276,6 @@ fn kernel_origin_excluded_finding(machine: &DoctorMachineFacts) -> Option<Doctor
     Some(finding(FindingCode::KernelLeftOut, text).with_commands(line))
 }
 
-fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
-    let packages = failure_reason::join_sentences_within_limit(
-        &machine.without_rollback,
-        failure_reason::MAX_FAILURE_REASON_BYTES,
-    );
-    let text =
-        format!("if the staged update fails, these packages cannot be rolled back: {packages}");
-    let inspect = "rebootctl plan    # lists all of them";
-    (!packages.is_empty()).then(|| finding(FindingCode::NoRollback, text).with_commands([inspect]))
-}
-
 fn failing_health_check_finding(sentence: &String) -> DoctorFinding {
     let text =
         format!("{sentence}; because it already fails, it is ignored when an update is verified");
@@ -359,9 +347,6 @@ mod tests {
         });
         assert_finding("workload-at-risk", Warning, |facts| {
             facts.workloads_at_risk.push("run-u7.service is lost".into());
-        });
-        assert_finding("no-rollback", Warning, |facts| {
-            facts.without_rollback.push("web 1: it is half installed".into());
         });
         assert_finding("clock-unsynchronised", Warning, |facts| {
             facts.clock_synchronised = Ok(false);

@@ -51,7 +51,9 @@ use super::{
     history::UpdateHistory,
     identity, in_service,
     input::{DriverInput, read_clocks},
-    last_good, lock_switch, notes, orders,
+    last_good, lock_switch, notes,
+    notes::CheckNotes,
+    orders,
     paths::AgentPaths,
     policy,
     publisher::NodeRecordPublisher,
@@ -97,7 +99,7 @@ pub struct Agent {
     fleet_report: Option<FleetReport>,
     stale_report: StaleUnitsReport,
     pull_report: pull::ImagePullReport,
-    notes: notes::CheckNotes,
+    notes: CheckNotes,
     duplicate_id: Option<Verdict>,
     effect_note: Option<Verdict>,
     service: ServiceStatus,
@@ -247,9 +249,10 @@ impl Agent {
                     Some(DriverInput::Reviewed(review)) => self.handle_review(*review)?,
                     Some(DriverInput::Service(report, answered)) => self.handle_service_report(*report, answered)?,
                     Some(DriverInput::CheckNotes(notes)) => {
-                        notes::save_verdict_notes(&self.paths.state_dir, &notes);
-                        self.notes = *notes;
-                        self.publish_snapshot(&self.state.clone(), read_clocks());
+                        self.replace_notes(CheckNotes { of_stage: self.notes.of_stage.clone(), ..*notes });
+                    }
+                    Some(DriverInput::StageWarning(of_stage)) => {
+                        self.replace_notes(CheckNotes { of_stage, ..self.notes.clone() });
                     }
                     Some(DriverInput::Packages(news)) => self.history.record_news(*news, read_clocks().wall),
                     Some(DriverInput::DuplicateNodeId(names)) => {
@@ -331,6 +334,12 @@ impl Agent {
         });
         self.pull_report = report;
         self.handle_event(event).map(drop)
+    }
+
+    fn replace_notes(&mut self, notes: CheckNotes) {
+        notes::save_verdict_notes(&self.paths.state_dir, &notes);
+        self.notes = notes;
+        self.publish_snapshot(&self.state.clone(), read_clocks());
     }
 
     fn handle_review(&mut self, review: InstalledReview) -> Result<(), AgentError> {
@@ -451,6 +460,7 @@ impl Agent {
                 .into_iter()
                 .chain(&out_of_service)
                 .chain(notes)
+                .chain(self.notes.stage_warning(&self.state))
                 .chain(&self.duplicate_id)
                 .chain(&self.shared_problem)
                 .chain(&self.effect_note)

@@ -7,6 +7,7 @@ use lockkeeper_api::executor::InstalledReview;
 use lockkeeper_core::{
     cycle::{event::Event, progress::UpdateTaskProgress, service::ServiceReport, verdict::Verdict},
     lock::semaphore::GroupViews,
+    packages::plan::PlanId,
     reboot::stale::StaleUnitsReport,
     time::Now,
 };
@@ -30,6 +31,8 @@ pub(super) enum DriverInput {
     ImagesPulled(Box<pull::ImagePullReport>),
     /// Informational verdicts from an update check, which affect no decision.
     CheckNotes(Box<CheckNotes>),
+    /// The warning about a staged plan, if there is one.
+    StageWarning(Option<(PlanId, Verdict)>),
     /// How the installed updates have turned out.
     Reviewed(Box<InstalledReview>),
     /// Whether the machine is in service, and the roll calls that this answers.

@@ -4,7 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_core::{cycle::verdict::Verdict, error::format_error_chain};
+use lockkeeper_core::{
+    cycle::{state::State, verdict::Verdict},
+    error::format_error_chain,
+    packages::plan::PlanId,
+};
 use lockkeeper_host::state_file;
 use lockkeeper_releases::report::ChannelCheckReport;
 use serde::{Deserialize, Serialize};
@@ -18,6 +22,17 @@ pub struct CheckNotes {
     pub notes: Vec<Verdict>,
     #[serde(default, skip_serializing_if = "follows_no_channel")]
     pub channel: ChannelCheckReport,
+    /// The warning about a plan, for as long as it is staged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub of_stage: Option<(PlanId, Verdict)>,
+}
+
+impl CheckNotes {
+    /// Returns the warning about the plan that waits for its installation.
+    pub(super) fn stage_warning(&self, state: &State) -> Option<&Verdict> {
+        let staged = state.staged.as_ref().filter(|_| state.phase.job_holding_slot().is_none())?;
+        self.of_stage.as_ref().filter(|(id, _)| *id == staged.plan.id).map(|(_, warning)| warning)
+    }
 }
 
 fn follows_no_channel(report: &ChannelCheckReport) -> bool {

@@ -99,7 +99,7 @@ pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
         credential_denied: None,
         unusable_files: Vec::new(),
         kernel_origin_excluded: None,
-        without_rollback: Vec::new(),
+
         workloads_at_risk: Vec::new(),
     }
 }

@@ -106,7 +106,7 @@ pub(super) async fn check_for_updates(
         Some(staged) if needs_staging && staged.is_of(plan.as_ref()) => {
             let _ = context.inputs.send(DriverInput::Event(Event::StageDeleted));
         }
-        Some(staged) => staged.send_cves(&context, &executor).await,
+        Some(staged) => staged.send_findings(&context, &executor).await,
         None => {}
     }
     context.send_stale_process_report(stale);
@@ -115,7 +115,11 @@ pub(super) async fn check_for_updates(
         channel::complete_channel_report(&context, release, fetch_error.as_ref());
     let published = published_channels::expiry_verdicts(clock::wall_clock_now());
     let notes = notes.into_iter().chain(no_canary_verdict.flatten()).chain(published).collect();
-    let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes { notes, channel })));
+    let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes {
+        notes,
+        channel,
+        of_stage: None,
+    })));
     let _ = context.inputs.send(DriverInput::Event(Event::QuarantineSuperseded(superseded)));
     container_images::pull_container_images(&context, executor, pull_wait).await;
     Ok(EffectOutcome::Checked {

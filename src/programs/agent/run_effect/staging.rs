@@ -8,7 +8,9 @@ use lockkeeper_chunks::wire;
 use lockkeeper_core::{
     cycle::{
         event::EffectOutcome,
+        failure_reason::{MAX_FAILURE_REASON_BYTES, join_sentences_within_limit},
         state::{PreparationTask, State},
+        verdict::{Verdict, VerdictCode},
     },
     packages::plan::{Plan, PlanId, SystemImage},
 };
@@ -22,8 +24,9 @@ use super::{
     error::EffectError,
 };
 use crate::{
-    executor_calls::{call_with_timeout, query_with_timeout},
+    executor_calls::{call_with_timeout, query_with_timeout, quick_query},
     history::PackageNews,
+    input::DriverInput,
 };
 
 /// Timeout for finding out which chunks are missing, which reads two images and writes one.
@@ -59,8 +62,23 @@ impl StagingContents {
         plan.is_some_and(|plan| plan.id == self.plan.id)
     }
 
-    /// Tells the driver which CVEs the staged packages fix. A failure must not hold up the update.
-    pub(super) async fn send_cves(self, context: &EffectContext, executor: &ExecutorProxy<'_>) {
+    /// Tells the driver what staging has found out. A failure must not hold up the update.
+    pub(super) async fn send_findings(self, context: &EffectContext, executor: &ExecutorProxy<'_>) {
+        match quick_query(executor.describe_staged_plan(self.plan.id.as_str())).await {
+            Ok(details) => {
+                let warning = no_rollback_verdict(&details.without_rollback);
+                let _ = context
+                    .inputs
+                    .send(DriverInput::StageWarning(warning.map(|why| (details.id, why))));
+            }
+            Err(error) => {
+                warn!("cannot tell whether the staged update can be rolled back: {error}");
+            }
+        }
+        self.send_cves(context, executor).await;
+    }
+
+    async fn send_cves(self, context: &EffectContext, executor: &ExecutorProxy<'_>) {
         if self.unread_changelogs.is_empty() {
             return;
         }
@@ -71,6 +89,12 @@ impl StagingContents {
             Err(error) => warn!("cannot read the CVE ids in the staged changelogs: {error}"),
         }
     }
+}
+
+fn no_rollback_verdict(obstacles: &[String]) -> Option<Verdict> {
+    let obstacles = join_sentences_within_limit(obstacles, MAX_FAILURE_REASON_BYTES);
+    let text = format!("if the staged update fails, lockkeeper cannot roll back {obstacles}");
+    (!obstacles.is_empty()).then(|| Verdict::new(VerdictCode::NoRollback, text))
 }
 
 /// Downloads and verifies everything that a plan needs.
@@ -108,7 +132,7 @@ pub(super) async fn stage_update_plan(
     };
     context.run_with_progress(&executor, &plan, staging).await?;
     if let Some(contents) = contents {
-        contents.send_cves(&context, &executor).await;
+        contents.send_findings(&context, &executor).await;
     }
     Ok(EffectOutcome::Staged)
 }

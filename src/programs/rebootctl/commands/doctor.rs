@@ -44,7 +44,7 @@ use serde::Serialize;
 use super::{
     agent::fetch_own_machine,
     connection::{
-        LockConnection, agent_status_proxy, etcd_access_from_target, fetch_local_agent_status,
+        LockConnection, etcd_access_from_target, fetch_local_agent_status,
         format_etcd_credential_options, format_etcd_options,
     },
     hooks,
@@ -213,7 +213,7 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         .map(|why| why.to_string()),
         kernel_origin_excluded: status_and_settings
             .and_then(|(status, settings)| excluded_kernel_warning(status, settings)),
-        without_rollback: packages_without_rollback().await.unwrap_or_default(),
+
         agent: status.map(agent_facts_from_status),
         workloads_at_risk: outlook.risk_messages().collect(),
         failing_checks: outlook.checks,
@@ -414,13 +414,6 @@ async fn query_agent_clock_and_outlook()
 async fn fetch_reboot_outlook(bus: &zbus::Connection) -> Option<RebootOutlook> {
     let outlook = ControlProxy::new(bus).await.ok()?.predict_reboot_impact().await.ok()?;
     outlook.parse().ok()
-}
-
-/// Returns the packages of the staged plan that cannot be rolled back, because their installed
-/// version could not be saved.
-async fn packages_without_rollback() -> Option<Vec<String>> {
-    let details = agent_status_proxy().await.ok()?.staged_plan_details().await.ok()?;
-    Some(details.parse().ok()??.without_rollback)
 }
 
 fn spare_disk_space() -> BTreeMap<String, u64> {
