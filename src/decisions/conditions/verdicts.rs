@@ -126,7 +126,7 @@ verdict_codes! {
     /// No machine of the group in `canary.follow` reports, so no new version will be verified. The
     /// canaries are gone, or the name is wrong.
     CanarySilent = "canary-silent", Warning, "no canary reports";
-    /// One update [does not fit on the disk](installing.md#not-enough-disk-space); all others are
+    /// One update [does not fit on the disk](small-servers.md#batches); all others are
     /// installed. The text says on which file system, and how to free space.
     NoRoom = "no-room", Stuck, "no room for an update";
     /// Packages of the staged update [cannot be rolled back](rollback.md#a-package-cannot-be-saved),

@@ -34,7 +34,8 @@ pub enum KeepBackCode {
     NewRelease,
     /// The package does not match `packages.allow`.
     NotAllowed,
-    /// Other packages go first: an administrator has asked for them, or this update converts data.
+    /// Other packages go first: an administrator has asked for them, this update converts data, or it
+    /// is in a later [batch](small-servers.md#batches).
     NotRequested,
     /// `packages.origins` excludes the version's archive, or apt would take a different file with
     /// that version from an archive that is listed earlier.
@@ -53,7 +54,7 @@ pub enum KeepBackCode {
     Removes,
     /// An administrator has rolled the version back here. `rebootctl allow NAME` tries it again.
     RolledBack,
-    /// The update [does not fit on the disk](installing.md#not-enough-disk-space).
+    /// The update [does not fit on the disk](small-servers.md#batches).
     Space,
     /// A dependency, or a newly recommended package, is not available.
     Unmet,
