@@ -1,13 +1,21 @@
 //! Estimates the disk space, the inodes and the memory that a plan, or a part of it, needs.
 
-use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt,
+};
 
 use lockkeeper_core::packages::{
     memory::HeaviestStep,
     plan::{PackageChange, PackageRemoval, Plan},
 };
 use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point};
-use lockkeeper_packages::file_system::{SpaceRequirement, UsedSpace};
+use lockkeeper_packages::{
+    file_system::{SpaceRequirement, UsedSpace},
+    plans,
+};
+use serde::{Deserialize, Serialize};
 
 use super::{
     AptError, apt_get, control, exact::capture, installed,
@@ -26,6 +34,7 @@ const STAGE_METADATA_FILES: u64 = 40;
 const SAVED_SIZE_FACTOR: u64 = 2;
 /// What the manifests of a rollback record about one file.
 const MANIFEST_BYTES_PER_FILE: u64 = 1 << 10;
+const UNDERESTIMATED_FILE: &str = "underestimated.json";
 
 /// The steps of an update that are still to come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,12 +51,12 @@ struct PackageFootprint {
     download_bytes: u64,
     /// The installed size of the new version.
     new_bytes: u64,
-    /// The installed size of the version that is replaced or removed.
+    /// The installed size of the version that is replaced or removed; zero for a new package.
     old_bytes: u64,
     /// The estimated number of files in the package.
     files: u64,
-    /// Whether no version of the package is installed yet.
-    is_new: bool,
+    /// Whether its saved version has once been larger than its estimate.
+    is_underestimated: bool,
     /// Whether the package contains a kernel image.
     is_kernel: bool,
     /// Whether installing the package regenerates the initramfs.
@@ -61,7 +70,7 @@ impl PackageFootprint {
         let compressed =
             self.old_bytes.saturating_mul(self.download_bytes).checked_div(self.new_bytes);
         let estimate = compressed.map(|bytes| bytes.saturating_mul(SAVED_SIZE_FACTOR));
-        estimate.unwrap_or(u64::MAX).min(self.old_bytes)
+        estimate.filter(|_| !self.is_underestimated).unwrap_or(u64::MAX).min(self.old_bytes)
     }
 }
 
@@ -109,16 +118,26 @@ impl<'a> Footprint<'a> {
                 ))
             })
             .collect();
-        let boot = KernelBootDirUsage::measure(layout);
+        let (boot, underestimated) =
+            (KernelBootDirUsage::measure(layout), load_underestimated(layout));
         let size = |wanted: PackageChange| {
             let identity = (wanted.name.as_str(), wanted.arch.as_str(), wanted.to.as_str());
-            let new = bytes.get(&identity).copied().unwrap_or(0);
+
             let current = installed::find_dpkg_entry_for_change(&installed, &wanted)
                 .filter(|current| !current.is_absent());
             let info =
                 |kind| installed::read_dpkg_info_file(layout, &wanted.name, &wanted.arch, kind);
             let list = current.and_then(|_| info("list"));
-            let files = list.map(|list| list.lines().count() as u64);
+            let files = list.as_ref().map(|list| list.lines().count() as u64);
+            // A package need not state its size.
+            let old = match current.map_or(0, |current| current.bytes) {
+                0 => list.map_or(0, |list| measure_files(layout, &list)),
+                stated => stated,
+            };
+            let new = match bytes.get(&identity) {
+                Some(0) => old.max(wanted.size),
+                stated => stated.copied().unwrap_or(0),
+            };
             let scripts = ["postinst", "triggers"].map(|kind| info(kind).unwrap_or_default());
             let calls = |program| scripts.iter().any(|text| text.contains(program));
             let is_kernel =
@@ -140,9 +159,10 @@ impl<'a> Footprint<'a> {
             let footprint = PackageFootprint {
                 download_bytes: wanted.size,
                 new_bytes: new,
-                old_bytes: current.map_or(0, |current| current.bytes),
+                old_bytes: old,
+                is_underestimated: underestimated.contains(&wanted.name),
                 files: files.unwrap_or(new / ESTIMATED_BYTES_PER_FILE),
-                is_new: current.is_none(),
+
                 is_kernel,
                 rebuilds_initramfs,
                 heaviest_step,
@@ -199,6 +219,42 @@ impl<'a> Footprint<'a> {
     }
 }
 
+/// Returns the size of the regular files in dpkg's `list`.
+fn measure_files(layout: &SystemPathLayout, list: &str) -> u64 {
+    let files = list.lines().filter_map(|path| {
+        fs::symlink_metadata(layout.path_under_root(path.trim_start_matches('/'))).ok()
+    });
+    files.filter(fs::Metadata::is_file).map(|file| file.size()).fold(0, u64::saturating_add)
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct UnderestimatedFile {
+    packages: BTreeSet<String>,
+}
+
+fn load_underestimated(layout: &SystemPathLayout) -> BTreeSet<String> {
+    let stored =
+        plans::read_plan_file::<UnderestimatedFile>(&layout.state_dir().join(UNDERESTIMATED_FILE));
+    stored.ok().flatten().unwrap_or_default().packages
+}
+
+/// Makes later estimates assume that these packages cannot be compressed. Returns whether that is new for any.
+pub(crate) fn note_underestimated(
+    layout: &SystemPathLayout,
+    names: &[String],
+) -> Result<bool, AptError> {
+    let mut packages = load_underestimated(layout);
+    if names.iter().all(|name| packages.contains(name)) {
+        return Ok(false);
+    }
+    packages.extend(names.iter().cloned());
+    plans::write_plan_file(
+        &layout.state_dir().join(UNDERESTIMATED_FILE),
+        UnderestimatedFile { packages },
+    )?;
+    Ok(true)
+}
+
 /// Returns the plan's packages, and a change for each one that it removes.
 fn all_changes(plan: &Plan) -> impl Iterator<Item = PackageChange> {
     plan.packages.iter().cloned().chain(plan.removes.iter().map(PackageRemoval::reinstall_change))
@@ -211,9 +267,9 @@ fn sum(sizes: &[PackageFootprint], amount: impl Fn(&PackageFootprint) -> u64) ->
 /// Packages that shrink make no room. dpkg unpacks one package at a time beside its other version, also in a rollback.
 fn system_requirement(layout: &SystemPathLayout, sizes: &[PackageFootprint]) -> SpaceRequirement {
     let growth = sum(sizes, |size| size.new_bytes.saturating_sub(size.old_bytes));
-    let replaced = || sizes.iter().filter(|size| !size.is_new);
+    let replaced = || sizes.iter().filter(|size| size.old_bytes > 0);
     let twice = replaced().map(|size| size.new_bytes.min(size.old_bytes)).max().unwrap_or(0);
-    let new_files = sum(sizes, |size| if size.is_new { size.files } else { 0 });
+    let new_files = sum(sizes, |size| if size.old_bytes == 0 { size.files } else { 0 });
     SpaceRequirement::new(layout.path_under_root("usr"), growth)
         .with_peak(twice)
         .with_inodes(new_files + replaced().map(|size| size.files).max().unwrap_or(0))

@@ -29,12 +29,12 @@ pub(crate) fn find_shortage(
     file_system::find_shortage_after_freeing(needs, layout.state_dir(), freed)
 }
 
-/// Deletes the other stages and then the kept rollbacks, as far as `plan` needs their space with its rollback. Fails
-/// if not even the plan alone fits.
+/// Deletes the other stages and then the kept rollbacks, as far as `plan` needs their space with its rollback. Returns
+/// whether that fits then. Fails if not even the plan alone does.
 pub(crate) async fn make_room_for_stage(
     layout: &SystemPathLayout,
     plan: &Plan,
-) -> Result<(), AptError> {
+) -> Result<bool, AptError> {
     let footprint = Footprint::of_offered(layout, plan).await?;
     let (all, least) =
         (footprint.needs(plan, Steps::All), footprint.needs(plan, Steps::WithoutSaving));
@@ -43,7 +43,8 @@ pub(crate) async fn make_room_for_stage(
         plans::prune_package_plans(layout, &plan.id)?;
     }
     discard_rollbacks_for(layout, &all)?;
-    fail_if_short(layout, least).await
+    fail_if_short(layout, least).await?;
+    Ok(find_shortage(layout, all, UsedSpace::default())?.is_none())
 }
 
 /// Fails if the new versions do not fit in addition to the files that they replace, which a file

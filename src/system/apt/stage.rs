@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::packages::plan::{PackageChange, PackageRemoval, Plan};
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::refusal::SimulationDifference;
+use lockkeeper_packages::{plans, refusal::SimulationDifference, rollback_plan::RestoreMethod};
 
 use super::{
     AptError, apt_get,
     download::download_packages,
-    installed,
+    footprint, installed,
     repository::{self, LocalRepository},
     saved_packages,
     simulation::{SimulatedInstall, Simulation, is_apt_name_for},
@@ -25,14 +25,33 @@ pub async fn are_staged_packages_intact(layout: &SystemPathLayout, plan: &Plan) 
 
 /// Downloads and verifies a plan's packages, and saves the previous versions for a rollback.
 pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), AptError> {
-    space::make_room_for_stage(layout, plan).await?;
+    let should_all_fit = space::make_room_for_stage(layout, plan).await?;
     let stage = LocalRepository::for_stage(layout, plan);
     download_packages(layout, &stage).await?;
     apt_get::remove_private_apt_cache(layout)?;
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;
     stage.sync_to_disk()?;
-    saved_packages::save_previous_versions(layout, plan).await
+    saved_packages::save_previous_versions(layout, plan).await?;
+    if should_all_fit { fail_if_underestimated(layout, plan) } else { Ok(()) }
+}
+
+/// Fails if packages were not saved for lack of room, so that the next check can choose a smaller batch.
+fn fail_if_underestimated(layout: &SystemPathLayout, plan: &Plan) -> Result<(), AptError> {
+    let saved = plans::load_rollback_plan(layout, &plan.id)?.unwrap_or_default();
+    let entries = saved.packages.into_iter().chain(saved.removed);
+    let unsaved: Vec<String> = entries
+        .filter(|entry| matches!(entry.method, RestoreMethod::Missing { .. }))
+        .map(|entry| entry.name)
+        .collect();
+    if saved.free_when_short.is_none() || !footprint::note_underestimated(layout, &unsaved)? {
+        return Ok(());
+    }
+    let message = format!(
+        "{} took more space than expected, so the update is planned again",
+        unsaved.join(", ")
+    );
+    Err(AptError::Failed { operation: "saving the installed packages", message })
 }
 
 /// Checks with a simulation that apt installs exactly the plan from the stage alone, without

@@ -7,7 +7,10 @@ use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::{
     cycle::confirm::confirm_plan_and_keep_rollback,
-    packages::space::{free_all_space, restore_reserve},
+    packages::{
+        space::{free_all_space, restore_reserve},
+        stage::stage_plan_packages,
+    },
 };
 use lockkeeper_host::room::Room;
 use lockkeeper_packages::{
@@ -67,13 +70,17 @@ impl SmallServer {
     }
 }
 
-/// Returns a package whose content cannot be compressed.
-fn noisy_package(name: &str, version: &str, bytes: u64) -> Package {
+/// Returns content that cannot be compressed.
+fn noise(bytes: u64) -> Vec<u8> {
     let mut noise = Vec::new();
     fs::File::open("/dev/urandom").unwrap().take(bytes).read_to_end(&mut noise).unwrap();
+    noise
+}
+
+fn noisy_package(name: &str, version: &str, bytes: u64) -> Package {
     Package::new(name, version)
         .field("Installed-Size", &bytes.div_ceil(1024).to_string())
-        .file(&format!("usr/share/{name}/data"), &noise)
+        .file(&format!("usr/share/{name}/data"), &noise(bytes))
 }
 
 #[tokio::test]
@@ -113,6 +120,32 @@ async fn an_update_that_does_not_fit_comes_in_batches_with_whole_rollbacks_and_f
     let last = plans::plan_with_kept_rollback(&system.layout).unwrap().unwrap();
     assert_eq!(roll_back(system, &last).await, RollbackReport::Undone);
     assert_eq!([system.version("app"), system.version("tool")], ["ii 1", "ii 2"]);
+}
+
+#[tokio::test]
+async fn a_wrong_or_missing_size_makes_the_batch_smaller_and_costs_no_rollback() {
+    let unsized_package = |version| {
+        Package::new("unsized", version)
+            .field("Installed-Size", "0")
+            .file("opt/unsized", &noise(2 * MB))
+    };
+    let archive = Archive::with(&[noisy_package("tricky", "1", 5 * MB), unsized_package("1")]);
+    let server = SmallServer::with(&archive, &["tricky", "unsized"]);
+    let (system, layout) = (&server.system, &server.system.layout);
+    archive.publish(&[
+        sized_package("tricky", "2", 5_000_000).compressed_with_xz(),
+        unsized_package("2"),
+    ]);
+    server.leave_spare(7_000_000);
+
+    let plan = check(layout).await.unwrap().plan.unwrap();
+    let error = stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    assert!(error.to_string().contains("tricky took more space than expected"), "{error}");
+    for expected in ["tricky 1 2", "unsized 1 2"] {
+        let plan = install_and_confirm(system).await;
+        assert_eq!(version_changes(&plan), [expected]);
+        assert_eq!(server.unsaved(&plan), [""; 0]);
+    }
 }
 
 #[tokio::test]
