@@ -319,7 +319,7 @@ verdict_codes! {
     /// There is [too little memory](small-servers.md#memory) to install the update without the risk
     /// that the kernel kills a service. It begins as soon as there is enough.
     LowMemory = "low-memory", Stuck, "too little memory",
-        run("Add swap, or stop a service. For the commands", "rebootctl doctor");
+        run("Add swap as `rebootctl doctor` shows, or stop a service. To see the largest", "ps -eo rss,unit,comm --sort=-rss | head");
     /// The machine runs on battery, and `blockers.battery` is `"wait"`.
     OnBattery = "on-battery", Transient, "on battery";
     /// Alerts fire at `blockers.alerts_url`.

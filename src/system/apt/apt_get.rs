@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout, room::Room};
+use lockkeeper_host::{
+    command::HostCommand, layout::SystemPathLayout, memory::available_memory, room::Room,
+};
 use lockkeeper_packages::{durable, file_system::UsedSpace};
 
 use super::{AptError, config_path, program::noninteractive_command, sources};
@@ -12,6 +14,7 @@ use super::{AptError, config_path, program::noninteractive_command, sources};
 const DPKG_LOCK_TIMEOUT_SECS: u32 = 120;
 /// The most that apt's cache is larger than the compressed lists.
 const CACHE_BYTES_PER_LIST_BYTE: u64 = 3;
+const MEMORY_FOR_THREADS_BYTES: u64 = 500_000_000;
 
 /// Returns an apt command that reads the configuration `file`, if it exists. Later options override
 /// the file.
@@ -134,7 +137,11 @@ pub(crate) fn apt_command_for_staged_repo(
 
 /// Adds the options for an apt call that really changes packages, as opposed to a simulation.
 #[must_use]
-pub(crate) fn with_install_options(command: HostCommand) -> HostCommand {
+pub(crate) fn with_install_options(mut command: HostCommand) -> HostCommand {
+    // dpkg takes a database's shared memory for free, and each of its threads for xz needs 70 MB.
+    if available_memory(Path::new("/")).is_some_and(|bytes| bytes < MEMORY_FOR_THREADS_BYTES) {
+        command = command.env("DPKG_DEB_THREADS_MAX", "1");
+    }
     with_apt_options(
         command,
         &[

@@ -4,18 +4,24 @@
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use lockkeeper_api::executor::InstallReport;
-use lockkeeper_apt::{AptError, repository};
+use lockkeeper_apt::{Apt, AptError, repository};
 use lockkeeper_config::settings::NoRollbackPolicy;
-use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_core::packages::{memory::HeaviestStep, plan::PlanId};
 use lockkeeper_executor::{
     cycle::confirm::delete_confirmed_plan_files,
     packages::{stage::stage_plan_packages, transaction::run_and_record_package_transaction},
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
+use lockkeeper_packages::{
+    PackageManager as _,
+    plans::{self, TransactionDirection, TransactionOutcome},
+};
 
 use super::{
-    apply, archive::Package, check_and_stage, check_for_plan, file_names, refusal_reason,
+    apply,
+    archive::{Archive, Package},
+    check_and_stage, check_for_plan, file_names, refusal_reason,
+    system::System,
     system_with_updates,
 };
 
@@ -154,4 +160,24 @@ async fn confirming_a_plan_leaves_only_its_log_and_metadata() {
         TransactionOutcome::Complete
     );
     delete_confirmed_plan_files(layout, &PlanId::parse(&"1".repeat(64)).unwrap()).unwrap();
+}
+
+#[tokio::test]
+async fn the_memory_for_an_installation_follows_from_what_its_scripts_build_on_this_machine() {
+    use HeaviestStep::{Initramfs, KernelModules, Locales, Unpacking};
+    for (name, call, file, expected) in [
+        ("udev", "update-initramfs", "boot/initrd.img-1", Initramfs),
+        ("locales", "locale-gen", "usr/lib/locale/locale-archive", Locales),
+        ("zfs-dkms", "dkms", "usr/sbin/dkms", KernelModules),
+    ] {
+        let package =
+            |version| Package::new(name, version).script("postinst", &format!("# {call}"));
+        let archive = Archive::with(&[package("1")]);
+        let system = System::with(&archive, &[name]);
+        archive.publish(&[package("2")]);
+        let (plan, apt) = (check_and_stage(&system).await, Apt::new(&system.layout));
+        assert_eq!(apt.installation_needs(&plan).await.unwrap().heaviest_step, Unpacking, "{name}");
+        system.write(file, "x");
+        assert_eq!(apt.installation_needs(&plan).await.unwrap().heaviest_step, expected, "{name}");
+    }
 }

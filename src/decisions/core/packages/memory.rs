@@ -15,7 +15,7 @@ impl HeaviestStep {
     #[must_use]
     pub const fn megabytes_and_name(self) -> (u64, &'static str) {
         match self {
-            Self::Unpacking => (70, "unpacking packages"),
+            Self::Unpacking => (100, "unpacking packages"),
             Self::Initramfs => (160, "building an initramfs"),
             Self::Locales => (200, "generating locales"),
             Self::KernelModules => (300, "compiling kernel modules"),
