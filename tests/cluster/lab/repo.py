@@ -144,7 +144,8 @@ class Repo:
             (tree / f"usr/share/{name}/ballast").write_bytes(os.urandom(ballast))
         for script, body in scripts.items():
             _write(tree / "DEBIAN" / script, f"#!/bin/sh\nset -e\n{body}\n", 0o755)
-        self._build(tree)
+        # xz takes long to find that random bytes cannot be compressed.
+        self._build(tree, *(["-Znone"] if ballast else []))
 
     def configuration(self, name: str, version: str, files: dict[str, str], postinst: str = "") -> None:
         """Makes a package of these text files, with those in /etc as conffiles. `postinst` runs when it is configured."""
@@ -261,10 +262,10 @@ class Repo:
 
     # ---- inner works ----
 
-    def _build(self, tree: Path) -> None:
+    def _build(self, tree: Path, *options: str) -> None:
         # `publish` in another thread must not find a package that is half written.
         with self._lock:
-            command("dpkg-deb", "--root-owner-group", "--build", tree, self._tree / "pool")
+            command("dpkg-deb", "--root-owner-group", *options, "--build", tree, self._tree / "pool")
 
     def _gpg_command(self, *args: str | Path) -> None:
         command("gpg", "--homedir", self._gpg, "--batch", "--yes", "--quiet", *args)

@@ -141,8 +141,9 @@ def archive_gone(lab: Lab, node: Node) -> None:
 
 def full_disk(lab: Lab, node: Node) -> None:
     """There is no room to stage one of the packages: it stays behind, and that is said everywhere."""
-    lab.offer("2.0", PACKAGES)
-    node.script(f"mkdir -p {PLANS}; mount -t tmpfs -o size=256k tmpfs {PLANS}")
+    lab.repo.custom("lab-big", "2.0", ballast=16 << 20)
+    lab.offer("2.0", {"lab-tool": Kind.PLAIN})
+    node.script(f"mkdir -p {PLANS}; mount -t tmpfs -o size=16m tmpfs {PLANS}")
     node.look()
     staged = [package["name"] for package in node.status()["staged"]["packages"]]
     assert staged == [name for name in PACKAGES if name != "lab-big"], staged
