@@ -88,9 +88,9 @@ pm2 startup systemd -u {USER} --hp /home/{USER}
 
 
 class CrowdedServer(SingleServer):
-    """The server, booted and at work. `settings`: more keys for lockkeeper."""
+    """The server, booted and at work. `settings`: more keys for lockkeeper. `disk_megabytes`: the size of its root file system."""
 
-    def __init__(self, lab: Lab, settings: str = "") -> None:
+    def __init__(self, lab: Lab, settings: str = "", disk_megabytes: int | None = None) -> None:
         self.packages = RealPackages("crowded", lab.say)
         lab.repo.pose_as_debian("bookworm")
         super().__init__(lab, lab.node("server", "crowded"))
@@ -104,6 +104,8 @@ class CrowdedServer(SingleServer):
             node.write(path, text, 0o755 if path in SCRIPTS else 0o644)
         host.command("chroot", node.root, "useradd", "--create-home", "--shell=/bin/bash", USER)
         node.write(f"/home/{USER}/.ssh/authorized_keys", self._key.with_suffix(".pub").read_bytes(), 0o600)
+        if disk_megabytes:
+            node.move_to_ext4(disk_megabytes)
         node.start()
         node.wait_up(120)
         self.add_library()

@@ -221,12 +221,21 @@ class Node(Machine):
         for name in GENERATORS:
             self.write(f"/etc/systemd/system-generators/systemd-{name}-generator", "")
 
-    def part(self, inside: str, megabytes: int) -> None:
-        """A file system of its own below a path, before the node boots; it outlives reboots."""
+    def part(self, inside: str, megabytes: int) -> Path:
+        """A file system of its own below a path, before the node boots; it outlives reboots. Returns its path on the host."""
         place = self._dir / f"part-{len(self._parts)}"
         place.mkdir()
         host.command("mount", "-t", "tmpfs", "-o", f"size={megabytes}m,mode=755", "tmpfs", place)
         self._parts.append(f"--bind={place}:{inside}")
+        return place
+
+    def move_to_ext4(self, megabytes: int) -> None:
+        """Replaces the overlay with a copy on ext4, before the node boots. On an overlay, deleting a layer's file frees nothing."""
+        image = self._dir / "root.img"
+        host.command("mkfs.ext4", "-q", "-d", self.root, image, f"{megabytes}M", timeout=600)
+        host.command("umount", self.root)
+        host.command("mount", "-o", "loop,nobarrier", image, self.root)
+        self.layers, self.upper = [], self.root
 
     def forgets(self) -> None:
         """From the next start on, what is written is gone when the node goes off."""
