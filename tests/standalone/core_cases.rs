@@ -482,15 +482,16 @@ fn plan_blocker_discards_the_staged_plan_but_other_blockers_keep_it() {
             Evidence::Yes { reasons: vec!["no".to_owned()] },
         )],
     };
-    let probing = || {
-        with_running_effect(
-            staged_state(now(NIGHT, 0)),
-            Phase::Probing { job: job(Some(plan(0).id)) },
-        )
-    };
-    for (kind, kept) in [(CycleBlockerKind::Plan, false), (CycleBlockerKind::Units, true)] {
+    for (kind, always_reboot, kept) in [
+        (CycleBlockerKind::Plan, false, false),
+        (CycleBlockerKind::Units, false, true),
+        (CycleBlockerKind::Memory, false, true),
+        (CycleBlockerKind::Memory, true, false),
+    ] {
+        let job = Job { always_reboot, ..job(Some(plan(0).id)) };
+        let probing = with_running_effect(staged_state(now(NIGHT, 0)), Phase::Probing { job });
         let event = done(EffectId(7), outcome(kind));
-        let stepped = step(&probing(), &policy("web-1"), now(NIGHT, 1000), event);
+        let stepped = step(&probing, &policy("web-1"), now(NIGHT, 1000), event);
         assert_eq!(stepped.state.staged.is_some(), kept, "{kind:?}");
         assert_eq!(stepped.state.phase.name(), "steady");
     }

@@ -156,11 +156,15 @@ impl BlockerProbeResult {
         Self { kind, evidence }
     }
 
-    /// Returns the executor's reasons if it would definitely refuse the staged plan.
+    /// Returns the executor's reasons if it would definitely refuse the plan of `job`. A plan waits for memory, but
+    /// a requested reboot, which may be meant to free some, does not wait with it.
     #[must_use]
-    pub(crate) fn plan_refusal(&self) -> Option<&[String]> {
+    pub(crate) fn plan_refusal(&self, job: &Job) -> Option<&[String]> {
         match (&self.evidence, self.kind) {
             (Evidence::Yes { reasons }, CycleBlockerKind::Plan) => Some(reasons),
+            (Evidence::Yes { reasons }, CycleBlockerKind::Memory) if job.always_reboot => {
+                Some(reasons)
+            }
             _ => None,
         }
     }

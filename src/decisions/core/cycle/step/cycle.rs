@@ -10,7 +10,7 @@ use super::{
 use crate::{
     change::{Change, ChangeKind},
     cycle::{
-        blocker::{self, BlockerProbeResult},
+        blocker::{self},
         failure::{FirstFailure, Halt},
         failure_reason, gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
@@ -234,7 +234,7 @@ impl StateMachine<'_> {
         if let Some(reasons) = blocker::rollback_refusal(blockers) {
             return self.record_rollback_refusal(job, reasons.join("; "));
         }
-        let Some(reasons) = blockers.iter().find_map(BlockerProbeResult::plan_refusal) else {
+        let Some(reasons) = blockers.iter().find_map(|blocker| blocker.plan_refusal(job)) else {
             return;
         };
         let why = reasons.join("; ");
