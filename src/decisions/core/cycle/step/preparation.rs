@@ -78,12 +78,11 @@ impl StateMachine<'_> {
         }
     }
 
-    /// A cycle that has begun learns of it from the executor, before its drain.
+    /// A cycle that holds its slot learns of it from the executor, before its drain.
     pub(super) fn forget_deleted_stage(&mut self) {
-        if self.state.phase.job().is_none() {
-            self.state.staged = None;
+        if self.state.phase.job_holding_slot().is_none() && self.state.staged.take().is_some() {
+            self.state.preparation.requested = true;
         }
-        self.state.preparation.requested = true;
     }
 
     pub(super) fn handle_check_or_staging_outcome(&mut self, outcome: EffectOutcome) {
