@@ -159,7 +159,7 @@ pictures: needs-cluster $(DEB)
 
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)
 VM = btrfs
-VMS := btrfs lvm zfs kexec memory shim slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
+VMS := btrfs lvm zfs kexec memory small shim slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
 VMS += slots-secure-boot slots-secure-lvm slots-upgraded kernels kernels-secure-boot kernels-systemd kernels-btrfs
 # A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
 BOOT_btrfs := run
@@ -169,6 +169,8 @@ BOOT_zfs := run --root zfs
 BOOT_kexec := kexec
 # The kernel kills a part of an update for lack of memory.
 BOOT_memory := memory
+# A busy server with 512 MB and no swap takes Debian's libc6 and locales, or waits for memory.
+BOOT_small := small
 # With Secure Boot, a rollback leaves the new shim and GRUB, because that shim has revoked the old GRUB.
 BOOT_shim := shim
 # Good and bad images in slots, with several systems, boot loaders and disk layouts.
