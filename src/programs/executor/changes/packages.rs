@@ -17,7 +17,7 @@ use crate::{
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     cycle::confirm,
     object::SharedExecutorState as Executor,
-    packages::{apply, earlier, rollback, stage, undo},
+    packages::{apply, earlier, rollback, space, stage, undo},
     reboot::soft,
     workloads::verify,
 };
@@ -34,10 +34,9 @@ impl Updater for Packages {
         let rules = executor.load_settings()?;
         let layout = rules.with_download_limit(&executor.context.layout);
         channel::import_downloaded_packages(&executor.context.channel, &layout, id).await;
-        or_dbus_package_error(
-            stage::stage_plan_packages(&layout, id, rules.packages.policy_if_rollback_impossible())
-                .await,
-        )?;
+        let staging =
+            stage::stage_plan_packages(&layout, id, rules.packages.policy_if_rollback_impossible());
+        or_dbus_package_error(space::stage_within_reserve(executor, id, staging).await)?;
         or_dbus_package_error(stage::prepare_snapshot(&layout, id, rules.packages.snapshot).await)
     }
 
