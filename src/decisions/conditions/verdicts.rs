@@ -126,8 +126,8 @@ verdict_codes! {
     /// No machine of the group in `canary.follow` reports, so no new version will be verified. The
     /// canaries are gone, or the name is wrong.
     CanarySilent = "canary-silent", Warning, "no canary reports";
-    /// One update [does not fit on the disk](small-servers.md#batches); all others are
-    /// installed. The text says on which file system, and how to free space.
+    /// An update [does not fit on the disk](small-servers.md#batches), or not even a check does. The
+    /// updates that fit are installed. The text says on which file system, and how much must be free.
     NoRoom = "no-room", Stuck, "no room for an update";
     /// Packages of the staged update [cannot be rolled back](rollback.md#a-package-cannot-be-saved),
     /// for example because the disk has no room to save them. It is installed anyway.
@@ -319,7 +319,7 @@ verdict_codes! {
     /// There is [too little memory](small-servers.md#memory) to install the update without the risk
     /// that the kernel kills a service. It begins as soon as there is enough.
     LowMemory = "low-memory", Stuck, "too little memory",
-        run("Add swap as `rebootctl doctor` shows, or stop a service. To see the largest", "ps -eo rss,unit,comm --sort=-rss | head");
+        run("Add swap, or stop a service; `rebootctl doctor` helps. To see the largest", "ps -eo rss,unit,comm --sort=-rss | head");
     /// The machine runs on battery, and `blockers.battery` is `"wait"`.
     OnBattery = "on-battery", Transient, "on battery";
     /// Alerts fire at `blockers.alerts_url`.

@@ -3,8 +3,15 @@
 use std::{path::Path, time::Duration};
 
 use lockkeeper_api::executor::{ExecutorProxy, FreedSpace};
-use lockkeeper_core::{cycle::event::Event, error::format_error_chain};
-use lockkeeper_host::{layout::EXECUTOR_STATE_DIR, room::Room};
+use lockkeeper_core::{
+    cycle::{
+        event::{AdminRequest, Event},
+        state::State,
+        verdict::{Verdict, VerdictCode},
+    },
+    error::format_error_chain,
+};
+use lockkeeper_host::{layout::EXECUTOR_STATE_DIR, mounts::mount_point, room::Room};
 use tokio::sync::{mpsc::UnboundedSender, watch};
 use tracing::warn;
 
@@ -27,13 +34,20 @@ pub(super) async fn watch_reserve(
     let mut emptied_at = None;
     loop {
         let room = Room::measure(Path::new(EXECUTOR_STATE_DIR)).ok();
-        let (is_idle, now) = {
+        let (is_idle, has_check_failed, now) = {
             let state = &snapshots.borrow().state;
             let staged = state.staged.as_ref().map(|staged| staged.at);
-            (state.phase.job_holding_slot().is_none(), (state.preparation.checks, staged))
+            (
+                state.phase.job_holding_slot().is_none(),
+                failed_check(state).is_some(),
+                (state.preparation.checks, staged),
+            )
         };
         if !room.is_some_and(|room| room.is_below_reserve()) {
-            emptied_at = None;
+            // The check that has failed for a full disk may be repeated only in hours.
+            if emptied_at.take().is_some() && has_check_failed {
+                let _ = inputs.send(DriverInput::Event(Event::Admin(AdminRequest::Check)));
+            }
         } else if is_idle && emptied_at != Some(now) {
             let freed = free_space(&bus).await.unwrap_or_else(|error| {
                 warn!("cannot give disk space back: {}", format_error_chain(&error));
@@ -48,6 +62,22 @@ pub(super) async fn watch_reserve(
         let seconds = (spare / FILL_BYTES_PER_SECOND).clamp(1, MAX_PAUSE_SECONDS);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
+}
+
+fn failed_check(state: &State) -> Option<&Verdict> {
+    state.preparation.problem.as_ref().filter(|problem| problem.has_code(VerdictCode::CheckFailed))
+}
+
+/// Reports a full disk while the checks fail. Unlike most causes of that, it needs a person.
+pub(super) fn full_disk_verdict(state: &State) -> Option<Verdict> {
+    let (since, dir) = (failed_check(state)?.since, Path::new(EXECUTOR_STATE_DIR));
+    let room = Room::measure(dir).ok().filter(Room::is_full)?;
+    let text = format!(
+        "{} is full, so this machine gets no updates: more than {} MB must be free",
+        mount_point(dir).display(),
+        room.reserve_bytes.div_ceil(1_000_000)
+    );
+    Some(Verdict { since, ..Verdict::new(VerdictCode::NoRoom, text) })
 }
 
 async fn free_space(bus: &zbus::Connection) -> Result<FreedSpace, ExecutorCallError> {

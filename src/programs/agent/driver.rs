@@ -458,6 +458,7 @@ impl Agent {
             self.state_writer
                 .disk_full_verdict()
                 .into_iter()
+                .chain(&disk_reserve::full_disk_verdict(&self.state))
                 .chain(&out_of_service)
                 .chain(notes)
                 .chain(self.notes.stage_warning(&self.state))

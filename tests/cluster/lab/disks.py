@@ -42,6 +42,9 @@ class Disk:
         """The names of the package files that the executor holds."""
         return sorted(file.name for file in host.files(self._state, "*.deb"))
 
+    def is_downloading(self) -> bool:
+        return any(self._state.glob("**/download"))
+
     def leave(self, free_bytes: int) -> None:
         """Grows or shrinks a file until so much is free."""
         with self._ballast.open("ab") as ballast:

@@ -69,6 +69,7 @@ def scenario(lab: Lab) -> None:
         update_comes_in_batches,
         stage_is_given_back_before_the_rollback,
         inodes_are_given_back,
+        download_ends_when_the_disk_fills,
         lack_of_a_rollback_is_announced,
         removal_frees_the_space,
     )
@@ -124,6 +125,32 @@ def inodes_are_given_back(server: SmallServer) -> None:
         assert not disk.packages(), disk.packages()
     node.look()
     assert disks.staged_batch(node).names == {FIX} and not disks.verdict(node, "no-room"), status_text(node)
+
+
+def download_ends_when_the_disk_fills(server: SmallServer) -> None:
+    """Then the disk is too full even for a check, and that is said at once."""
+    node, disk, repo = server.node, server.disk, server.lab.repo
+    disk.leave(RESERVE + 60 * MB)
+    server.add(PLAIN)
+    server.lab.publish()
+    repo.stall(PLAIN)
+    try:
+        node.script("systemd-run --quiet rebootctl check")
+        until("the download has begun", disk.is_downloading, 20)
+        disk.leave(RESERVE - 10 * MB)
+        until("the download ends", lambda: "filled up" in disks.verdict(node, "stage-failed"), 10, 0.3, node.explain)
+    finally:
+        repo.stall(None)
+    assert not disk.packages(), disk.packages()
+
+    disk.leave(MB)
+    assert node.rebootctl("check", check=False).returncode
+    assert "is full" in (text := disks.await_no_room(node)), text
+    disk.leave(RESERVE + 60 * MB)
+    # The check would be repeated only after 40 seconds.
+    until("the updates are staged", lambda: node.status()["staged"], 20, 0.3, node.explain)
+    set_window(server, is_open=True)
+    until("they are installed", lambda: not node.status()["staged"] and node.phase() == "steady", 60)
 
 
 def lack_of_a_rollback_is_announced(server: SmallServer) -> None:
