@@ -124,6 +124,16 @@ impl Agent {
 }
 
 #[test]
+fn a_request_whose_stage_is_deleted_says_so() {
+    let mut agent = Agent::new(staged_state(now(NOON, 0)));
+    agent.handle(Event::Admin(AdminRequest::Apply));
+    agent.handle(Event::StageDeleted);
+    agent.run_cycle("", &EffectOutcome::Applied);
+    assert_eq!(agent.outcome(), Some(RequestOutcome::Refused));
+    assert!(agent.state.tracked_request.unwrap().reason.contains("the disk has filled up"));
+}
+
+#[test]
 fn a_request_ends_with_the_outcome_of_its_cycle() {
     let why = || "because".to_owned();
     for (phase, answer, expected) in [

@@ -82,6 +82,10 @@ impl StateMachine<'_> {
     pub(super) fn forget_deleted_stage(&mut self) {
         if self.state.phase.job_holding_slot().is_none() && self.state.staged.take().is_some() {
             self.state.preparation.requested = true;
+            if self.state.immediate_apply_since.is_some() {
+                let why = "the staged update was deleted, because the disk has filled up";
+                self.note_request_outcome(RequestOutcome::Refused, why);
+            }
         }
     }
 
