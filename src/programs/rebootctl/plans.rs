@@ -120,8 +120,7 @@ pub(super) fn describe_consequences(
 }
 
 fn describe_disk_space(PlanDiskSpace { staged, installation }: PlanDiskSpace) -> String {
-    let now =
-        format!("the update and its rollback take {} of disk space", format_byte_size(staged));
+    let now = format!("staging has taken {} of disk space", format_byte_size(staged));
     match installation {
         0 => now,
         more => format!("{now}, and the installation needs up to {} more", format_byte_size(more)),
@@ -287,7 +286,7 @@ mod tests {
         let staged = format!("staged {} of release 2026.9.0: 2 packages, 3.0 MB", plan.id.short());
         assert!(lines.contains(&staged.as_str()), "{text}");
         let last = [
-            "the update and its rollback take 7.0 MB of disk space, and the installation needs up to 12.0 MB more",
+            "staging has taken 7.0 MB of disk space, and the installation needs up to 12.0 MB more",
             "cannot roll back web 1: gone",
             "old kernels will be removed once this machine is healthy after the update: linux-image-1, linux-modules-1",
         ];

@@ -92,7 +92,7 @@ struct BatchSearch<'a> {
     reclaimable: UsedSpace,
     /// The steps without which no package is installed.
     least: Steps,
-    /// The packages that would not fit in any batch, by name.
+    /// The packages that would not fit in any batch, by name, with what they lack together with their rollback.
     too_large: BTreeMap<String, SpaceShortage>,
 }
 
@@ -148,7 +148,8 @@ impl BatchSearch<'_> {
         }
         if let Some(added) =
             self.select(|package| has(Some(&larger), package) && !has(batch, package))
-            && let Some(shortage) = self.shortage(&added, self.least)?
+            && self.shortage(&added, self.least)?.is_some()
+            && let Some(shortage) = self.shortage(&added, Steps::All)?
         {
             for package in added.packages {
                 self.too_large.entry(package.name).or_insert_with(|| shortage.clone());

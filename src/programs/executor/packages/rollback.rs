@@ -93,7 +93,7 @@ fn why_no_rollback_is_kept(
         "packages.keep_rollback is 0, so no update is kept for a rollback"
     } else {
         "no update is kept for a rollback: only the last successful one is, until packages.keep_rollback has \
-         passed or the next update needs the space"
+         passed, or until the next update or the services need its disk space"
     };
     Ok(why.to_owned())
 }
