@@ -71,6 +71,7 @@ def doctor_warns_of_unsaved_packages(lab: Lab, node: Node) -> None:
     saved = node.read(path)
     missing = {"name": APP, "how": "missing", "version": "1.0", "why": "a file is unreadable"}
     node.write(path, json.dumps(json.loads(saved) | {"packages": [missing]}))
+    node.look()
     assert f"{APP} 1.0: a file is unreadable" in findings(node).get("no-rollback", ""), findings(node)
     node.write(path, saved)
 
