@@ -15,7 +15,8 @@ PORT = 8099
 BACKUP, WORKER, BOT = "/srv/backup", "/srv/worker", "/srv/bot"
 IDLE = "#!/bin/sh\nwhile sleep 2; do :; done\n"
 # A process manager: it starts one program at once, and another on request, each in a session of its own.
-MANAGER = f"#!/bin/sh\nsetsid {WORKER} &\nuntil rm /run/lab-bot 2> /dev/null; do sleep 0.5; done\nsetsid {BOT} &\nwait\n"
+# The second is detached, because the child of a script counts as one that the script starts again.
+MANAGER = f"#!/bin/sh\nsetsid {WORKER} &\nuntil rm /run/lab-bot 2> /dev/null; do sleep 0.5; done\nsetsid -f {BOT}\nwait\n"
 UNITS = {
     "manager": "/srv/manager",
     "web": f"/usr/bin/busybox httpd -f -p 0.0.0.0:{PORT}",
