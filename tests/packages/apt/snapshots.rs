@@ -504,7 +504,7 @@ async fn a_plan_is_not_staged_without_space_for_both_old_and_new_files() {
     for number in 0.. {
         // The remaining space would be enough without a snapshot, which keeps replaced files
         // allocated.
-        if free() < 40 << 20 {
+        if free() < 90 << 20 {
             break;
         }
         fs::write(disk.top_level().join(format!("filler-{number}")), incompressible_bytes(4 << 20))
