@@ -6,12 +6,17 @@ use lockkeeper_api::executor::{ExecutorProxy, FreedSpace};
 use lockkeeper_core::{
     cycle::{
         event::{AdminRequest, Event},
-        state::State,
+        state::{Phase, StagedPlan, State},
         verdict::{Verdict, VerdictCode},
     },
     error::format_error_chain,
 };
-use lockkeeper_host::{layout::EXECUTOR_STATE_DIR, mounts::mount_point, room::Room};
+use lockkeeper_host::{
+    layout::{EXECUTOR_STATE_DIR, SystemPathLayout},
+    mounts::mount_point,
+    room::Room,
+};
+use lockkeeper_packages::plans;
 use tokio::sync::{mpsc::UnboundedSender, watch};
 use tracing::warn;
 
@@ -30,6 +35,9 @@ pub(super) async fn watch_reserve(
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
 ) {
+    if has_lost_stage(&snapshots.borrow().state) {
+        let _ = inputs.send(DriverInput::Event(Event::StageDeleted));
+    }
     // The last check and stage when all was given back. Only a later one can take more space.
     let mut emptied_at = None;
     loop {
@@ -37,11 +45,10 @@ pub(super) async fn watch_reserve(
         let (is_idle, has_check_failed, now) = {
             let state = &snapshots.borrow().state;
             let staged = state.staged.as_ref().map(|staged| staged.at);
-            (
-                state.phase.job_holding_slot().is_none(),
-                failed_check(state).is_some(),
-                (state.preparation.checks, staged),
-            )
+            // At the end of a cycle, its slot may be waiting for the disk.
+            let is_idle = state.phase.job_holding_slot().is_none()
+                || matches!(state.phase, Phase::Returning { .. } | Phase::Releasing { .. });
+            (is_idle, failed_check(state).is_some(), (state.preparation.checks, staged))
         };
         if !room.is_some_and(|room| room.is_below_reserve()) {
             // The check that has failed for a full disk may be repeated only in hours.
@@ -62,6 +69,15 @@ pub(super) async fn watch_reserve(
         let seconds = (spare / FILL_BYTES_PER_SECOND).clamp(1, MAX_PAUSE_SECONDS);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
+}
+
+/// Returns whether the staged packages are gone, as after lockkeeper's removal and a new installation.
+fn has_lost_stage(state: &State) -> bool {
+    let layout = SystemPathLayout::for_running_system(Path::new(EXECUTOR_STATE_DIR));
+    let staged = state.staged.as_ref().filter(|staged| staged.plan.image.is_none());
+    staged.is_some_and(|StagedPlan { plan, .. }| {
+        plans::is_plan_stored(&layout, &plan.id) && !plans::is_staged(&layout, &plan.id)
+    })
 }
 
 fn failed_check(state: &State) -> Option<&Verdict> {

@@ -65,8 +65,11 @@ pub fn give_back_space(
             has_deleted_stage = true;
         }
     }
-    if is_short() {
+    if layout.soaking_packages_dir().exists() && is_short() {
         durable::remove_file_or_dir(&layout.soaking_packages_dir())?;
+        tracing::info!(
+            "the packages that wait for a canary or a minimum age are deleted: {reason}"
+        );
     }
     discard_rollbacks_while(layout, reason, is_short)?;
     Ok(has_deleted_stage)
