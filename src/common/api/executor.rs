@@ -47,6 +47,9 @@ use crate::{Json, JsonOrEmpty, error::Error, interface::interface, rollback::Rol
 pub struct UpdateCheckReport {
     /// The update to install, or `None` if the node is up to date.
     pub plan: Option<Plan>,
+    /// When the next batch is due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_again_at: Option<jiff::Timestamp>,
     /// The plan has packages, and they are not staged.
     #[serde(default)]
     pub needs_staging: bool,

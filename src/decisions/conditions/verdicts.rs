@@ -133,7 +133,8 @@ verdict_codes! {
     /// for example because the disk has no room to save them. It is installed anyway.
     NoRollback = "no-rollback", Warning, "no rollback",
         run("To see the packages, and why", "rebootctl plan");
-    /// An update is younger than its [minimum age](urgent.md#a-minimum-age).
+    /// An update is younger than its [minimum age](urgent.md#a-minimum-age), or the last
+    /// [batch](small-servers.md#batches) is younger than an hour.
     AgeWaits = "age-waits", Normal, "waiting for a minimum age";
     /// Nothing will be installed, but a security update is available: your rules or a canary keep
     /// it back. Or it is installed, and a service still [runs the old code](audit.md#what-fixed-means).

@@ -12,10 +12,10 @@ use lockkeeper_core::{
         plan::{PackageChange, PackageInclusionReason, Plan},
     },
 };
-use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
-    ResolvedUpdates, SelectionCriteria, error::format_remedies, file_system::UsedSpace, held_space,
-    shortage::SpaceShortage,
+    ResolvedUpdates, SelectionCriteria, batch_marker, error::format_remedies,
+    file_system::UsedSpace, held_space, shortage::SpaceShortage,
 };
 
 use super::{
@@ -34,6 +34,14 @@ pub(super) async fn keep_first_batch(
     phased: PhasedUpdatePolicy,
 ) -> Result<ResolvedUpdates, AptError> {
     let Some(whole) = found.plan.take() else { return Ok(found) };
+    let can_be_split = request.release.is_none() && request.only.is_empty();
+    if can_be_split && batch_marker::end_of_pause(layout, clock::wall_clock_now())?.is_some() {
+        let why = "it follows when the last batch has run for an hour, because it ends that one's rollback";
+        found
+            .kept_back
+            .extend(Change::from(&whole).kept_back(&KeepBackReason::new(KeepBackCode::Age, why)));
+        return Ok(found);
+    }
     let mut search = BatchSearch {
         layout,
         whole: &whole,
@@ -41,15 +49,15 @@ pub(super) async fn keep_first_batch(
         footprint: Footprint::of_offered(layout, &whole).await?,
         reclaimable: held_space::reclaimable_space(layout)?,
         least: match request.packages.policy_if_rollback_impossible() {
-            NoRollbackPolicy::Allow => Steps::WithoutSaving,
-            NoRollbackPolicy::Refuse => Steps::All,
+            // Several named packages can be asked for one at a time.
+            NoRollbackPolicy::Allow if request.only.len() <= 1 => Steps::WithoutSaving,
+            NoRollbackPolicy::Allow | NoRollbackPolicy::Refuse => Steps::All,
         },
         too_large: BTreeMap::new(),
     };
     let Some(shortage) = search.shortage(&whole, Steps::All)? else {
         return Ok(ResolvedUpdates { plan: Some(whole), ..found });
     };
-    let can_be_split = request.release.is_none() && request.only.is_empty();
     let groups = if can_be_split { group_by_source(&whole) } else { vec![whole.clone()] };
     found.plan = search.first_batch(&groups).await?;
 
@@ -79,6 +87,7 @@ pub(super) async fn keep_first_batch(
         );
         kept.why = KeepBackReason::new(KeepBackCode::Space, text);
     }
+    found.is_batch = left.iter().any(|kept| kept.why.code == KeepBackCode::NotRequested);
     found.kept_back.extend(left);
     found.kept_back.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(found)

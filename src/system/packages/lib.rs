@@ -41,6 +41,7 @@ use lockkeeper_selection::{
 use self::plans::{TransactionDirection, TransactionOutcome};
 pub use self::{db_status::PackageDbStatus, error::PackageError, refusal::TransactionRefusal};
 
+pub mod batch_marker;
 pub mod data_steps;
 pub mod database;
 pub mod db_status;
@@ -136,6 +137,8 @@ pub async fn distribution_and_arch() -> Result<(LinuxDistribution, String), Pack
 /// The result of an update check: the plan to install, and the updates that are kept back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolvedUpdates {
+    /// Further updates follow the plan, for which the disk has no room yet.
+    pub is_batch: bool,
     /// The plan to install, or `None` if there is nothing to install.
     pub plan: Option<Plan>,
     /// Packages that are not updated although a newer version is available.

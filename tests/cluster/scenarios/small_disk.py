@@ -131,6 +131,7 @@ def download_ends_when_the_disk_fills(server: SmallServer) -> None:
     """Then the disk is too full even for a check, and that is said at once."""
     node, disk, repo = server.node, server.disk, server.lab.repo
     disk.leave(RESERVE + 60 * MB)
+    held = set(disk.packages())
     server.add(PLAIN)
     server.lab.publish()
     repo.stall(PLAIN)
@@ -141,7 +142,7 @@ def download_ends_when_the_disk_fills(server: SmallServer) -> None:
         until("the download ends", lambda: "filled up" in disks.verdict(node, "stage-failed"), 10, 0.3, node.explain)
     finally:
         repo.stall(None)
-    assert not disk.packages(), disk.packages()
+    assert set(disk.packages()) <= held and not disk.is_downloading(), disk.packages()
 
     disk.leave(MB)
     assert node.rebootctl("check", check=False).returncode
@@ -161,6 +162,9 @@ def lack_of_a_rollback_is_announced(server: SmallServer) -> None:
     assert FIX in (text := disks.verdict(node, "no-rollback")), node.explain()
     assert text in status_text(node), status_text(node)
     until("the login line warns", lambda: re.search("roll(ed )?back", server.login_line()), 5, 0.3, server.login_line)
+    several = node.rebootctl("apply", "--wait", FIX, PLAIN, check=False)
+    assert several.returncode and "has no room" in several.stdout + several.stderr, several
+    node.look()
     last = node.state().get("last")
     set_window(server, is_open=True)
     server.await_end(last)
@@ -174,6 +178,6 @@ def removal_frees_the_space(server: SmallServer) -> None:
     with disks.removed(server):
         assert not disk.packages() and disk.held() < MB, (disk.packages(), disk.held())
         assert not node.script(f"find {EXECUTOR_STATE} -name '*_Packages*'"), "the private lists are left"
-    node.look()
+    until("the update is staged again", lambda: disk.packages() and node.status()["staged"], 30, 0.3, node.explain)
     batch = disks.staged_batch(node)
     assert batch.names == {PLAIN} and not batch.without_rollback and disk.packages(), batch

@@ -1,6 +1,6 @@
 //! Tests how much of a small disk lockkeeper takes: the reserve, batches, and the size of a rollback.
 
-use std::{fs, io::Read as _, path::PathBuf};
+use std::{fs, io::Read as _, path::PathBuf, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
@@ -12,7 +12,7 @@ use lockkeeper_executor::{
         stage::stage_plan_packages,
     },
 };
-use lockkeeper_host::room::Room;
+use lockkeeper_host::{clock, room::Room};
 use lockkeeper_packages::{
     file_system::UsedSpace,
     plans,
@@ -60,6 +60,20 @@ impl SmallServer {
         let room = self.room();
         let size = (room.bytes - room.reserve_bytes).checked_add_signed(-bytes).unwrap();
         fs::write(self.ballast(), vec![1; size.try_into().unwrap()]).unwrap();
+    }
+
+    /// Installs the next batch, and lets the pause after it pass.
+    async fn install_batch(&self) -> Plan {
+        let (plan, layout) = (install_and_confirm(&self.system).await, &self.system.layout);
+        let report = check(layout).await.unwrap();
+        assert!(
+            report.plan.is_none()
+                && kept_back_lines(&report).iter().all(|line| line.ends_with(": age"))
+        );
+        assert_eq!(report.check_again_at.is_some(), !report.kept_back.is_empty());
+        let earlier = clock::wall_clock_now() - Duration::from_secs(3600);
+        plans::confirm_plan_keeping_rollback(layout, &plan.id, earlier).unwrap();
+        plan
     }
 
     fn unsaved(&self, plan: &Plan) -> Vec<String> {
@@ -114,7 +128,7 @@ async fn an_update_that_does_not_fit_comes_in_batches_with_whole_rollbacks_and_f
         let plan = check_and_stage(system).await;
         assert_eq!(version_changes(&plan), expected);
         assert_eq!(server.unsaved(&plan), [""; 0]);
-        assert_eq!(install_and_confirm(system).await.id, plan.id);
+        assert_eq!(server.install_batch().await.id, plan.id);
         assert!(!server.room().is_below_reserve());
     }
     let last = plans::plan_with_kept_rollback(&system.layout).unwrap().unwrap();
@@ -131,7 +145,7 @@ async fn a_wrong_or_missing_size_makes_the_batch_smaller_and_costs_no_rollback()
     };
     let archive = Archive::with(&[noisy_package("tricky", "1", 5 * MB), unsized_package("1")]);
     let server = SmallServer::with(&archive, &["tricky", "unsized"]);
-    let (system, layout) = (&server.system, &server.system.layout);
+    let layout = &server.system.layout;
     archive.publish(&[
         sized_package("tricky", "2", 5_000_000).compressed_with_xz(),
         unsized_package("2"),
@@ -142,7 +156,7 @@ async fn a_wrong_or_missing_size_makes_the_batch_smaller_and_costs_no_rollback()
     let error = stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(error.to_string().contains("tricky took more space than expected"), "{error}");
     for expected in ["tricky 1 2", "unsized 1 2"] {
-        let plan = install_and_confirm(system).await;
+        let plan = server.install_batch().await;
         assert_eq!(version_changes(&plan), [expected]);
         assert_eq!(server.unsaved(&plan), [""; 0]);
     }
@@ -162,7 +176,7 @@ async fn going_without_a_rollback_is_the_last_resort_and_only_for_what_does_not_
     let (system, layout) = (&server.system, &server.system.layout);
     archive.publish(&packages("2"));
     server.leave_spare(6_000_000);
-    assert_eq!(version_changes(&install_and_confirm(system).await), ["other 1 2"]);
+    assert_eq!(version_changes(&server.install_batch().await), ["other 1 2"]);
 
     for (policy, on_failure, planned) in [
         (NoRollbackPolicy::Refuse, OnFailure::RollBack, 0),

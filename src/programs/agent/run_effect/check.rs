@@ -83,6 +83,7 @@ pub(super) async fn check_for_updates(
     let UpdateCheckReport {
         plan,
         needs_staging,
+        check_again_at,
         kept_back,
         reboot,
         choice,
@@ -127,7 +128,11 @@ pub(super) async fn check_for_updates(
         kept_back,
         reboot,
         choice,
-        again: RecheckHint { source_broken: source_broken || again.source_broken, ..again },
+        again: RecheckHint {
+            source_broken: source_broken || again.source_broken,
+            at: again.at.or(check_again_at),
+            ..again
+        },
     })
 }
 

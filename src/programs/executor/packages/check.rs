@@ -6,7 +6,7 @@ use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_core::{error::format_error_chain, packages::plan::Plan};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
-use lockkeeper_packages::{PackageError, ResolvedUpdates, SelectionCriteria, plans};
+use lockkeeper_packages::{PackageError, ResolvedUpdates, SelectionCriteria, batch_marker, plans};
 use lockkeeper_releases::allowed::AllowedPackages;
 use lockkeeper_selection::{canary::SoakedVersions, data_steps::DataStepRule};
 
@@ -46,7 +46,7 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { mut plan, kept_back, named, warnings, digest_of_pins, .. } =
+    let ResolvedUpdates { mut plan, is_batch, kept_back, named, warnings, digest_of_pins, .. } =
         match by_image {
             ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
             ControlFlow::Continue(()) => {
@@ -58,11 +58,13 @@ pub async fn check_for_package_updates(
         plan.release = release.as_ref().map(|release| release.version.to_string());
         let rules_id = &settings.selection_fingerprint;
         plans::store_plan(layout, plan, rules_id, digest_of_pins, release.as_ref())?;
+        batch_marker::set_batch(layout, &plan.id, is_batch)?;
     }
     let reboot = evidence::reboot_evidence(layout).await;
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();
     notes.extend(warnings);
     Ok(UpdateCheckReport {
+        check_again_at: batch_marker::end_of_pause(layout, clock::wall_clock_now())?,
         needs_staging: plan
             .as_ref()
             .is_some_and(|plan| plan.image.is_none() && !plans::is_staged(layout, &plan.id)),

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize, Serializer};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeepBackCode {
-    /// The version is younger than its [minimum age](urgent.md#a-minimum-age).
+    /// The version is younger than its [minimum age](urgent.md#a-minimum-age), or the last
+    /// [batch](small-servers.md#batches) is younger than an hour.
     Age,
     /// The [canary](canaries.md) group has not verified the version, or its soak time has not passed.
     Canary,
