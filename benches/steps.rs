@@ -28,6 +28,7 @@ use lockkeeper_download::{
 };
 use lockkeeper_executor::{
     UpdateSettings,
+    cycle::confirm::confirm_plan_and_keep_rollback,
     packages::{
         check::check_for_package_updates, stage::stage_plan_packages,
         transaction::run_and_record_package_transaction,
@@ -105,6 +106,11 @@ async fn run_step(layout: &SystemPathLayout, args: &[&str]) -> Result<String, St
                 Ok(TransactionOutcome::Complete) => Ok("complete".to_owned()),
                 other => Err(format!("{other:?}")),
             }
+        }
+        ["confirm", id] => {
+            let keep = Settings::default().packages.keep_rollback;
+            let done = confirm_plan_and_keep_rollback(layout, &plan(id)?, keep);
+            done.map(|()| "confirmed".to_owned()).map_err(|error| error.to_string())
         }
         ["pack", image, dir] => PackedImageDir::create(image.as_ref(), dir.as_ref()),
         ["lacks", dir, root] => {
