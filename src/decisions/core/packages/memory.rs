@@ -29,7 +29,10 @@ impl HeaviestStep {
         // Rounded, so that the text does not change each minute.
         let available = available / 10_000_000 * 10;
         (available < needed).then(|| {
-            format!("{step} needs {needed} MB of memory, and about {available} MB are available, including swap")
+            format!(
+                "{step} needs {needed} MB of memory, and about {available} MB are available, \
+                 including swap"
+            )
         })
     }
 }
