@@ -140,7 +140,7 @@ def gated(node: Node) -> Iterator[None]:
 
 def skip_pause(node: Node) -> None:
     """If the next batch waits for the last one's first hour, dates that one back, to two seconds before the hour's end."""
-    if node.phase() == "steady" and "last batch" in verdict(node, "age-waits") and not node.status()["staged"]:
+    if node.phase() == "steady" and "age" in kept_back(node).values():
         earlier = "$(date -u -d '-3598 seconds' +%FT%TZ)"
         node.script(f"""find {EXECUTOR_STATE} -name confirmed.json -newermt '-30 minutes' | while read -r file; do
             sed -i 's/"at": *"[^"]*"/"at": "'{earlier}'"/' "$file"; touch -d '-1 hour' "$file"; rebootctl check || true
