@@ -53,7 +53,15 @@ def await_end_of_cycle(machines: Machines, node: Node) -> str:
     """Offers the archive's update. Returns how its first cycle has ended, or `failed` if the machine stays out of service."""
     before = node.state().get("last")
     machines.offer(node)
-    machines.wait("the cycle ends", lambda: node.state().get("last") != before or node.phase() == "failed", 60)
+
+    def stays_failed() -> bool:
+        """A rollback passes through that phase too."""
+        if node.phase() != "failed":
+            return False
+        time.sleep(2)
+        return node.phase() == "failed"
+
+    machines.wait("the cycle ends", lambda: node.state().get("last") != before or stays_failed(), 60)
     return "failed" if node.phase() == "failed" else node.state()["last"]["ended"]
 
 
