@@ -131,7 +131,6 @@ def download_ends_when_the_disk_fills(server: SmallServer) -> None:
     """Then the disk is too full even for a check, and that is said at once."""
     node, disk, repo = server.node, server.disk, server.lab.repo
     disk.leave(RESERVE + 60 * MB)
-    held = set(disk.packages())
     server.add(PLAIN)
     server.lab.publish()
     repo.stall(PLAIN)
@@ -142,7 +141,10 @@ def download_ends_when_the_disk_fills(server: SmallServer) -> None:
         until("the download ends", lambda: "filled up" in disks.verdict(node, "stage-failed"), 10, 0.3, node.explain)
     finally:
         repo.stall(None)
-    assert set(disk.packages()) <= held and not disk.is_downloading(), disk.packages()
+    assert not disk.is_downloading()
+    # So that nothing is left whose deletion would make room for a check.
+    disk.leave(MB)
+    until("all is given back", lambda: not disk.packages(), 10, 0.2, disk.packages)
 
     disk.leave(MB)
     assert node.rebootctl("check", check=False).returncode
