@@ -104,7 +104,7 @@ impl FileServer {
         self.faults.lock().unwrap().clear();
     }
 
-    /// Returns the paths requested so far, each with its byte range if it had one.
+    /// Returns the paths requested so far, each with its byte range or "uncached" if it asked for that.
     pub fn requests(&self) -> Vec<String> {
         self.requests.lock().unwrap().clone()
     }
@@ -136,6 +136,7 @@ impl FileHandler {
         self.requests.lock().unwrap().push(match range {
             Some((from, None)) => format!("{path} from {from}"),
             Some((from, Some(last))) => format!("{path} from {from} to {last}"),
+            None if request.contains("cache-control: no-cache") => format!("{path} uncached"),
             None => path.clone(),
         });
         let fault = {

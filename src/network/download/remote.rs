@@ -13,7 +13,9 @@ use std::{
 };
 
 use futures_util::stream;
-use lockkeeper_channel::{ChannelError, ChannelErrorKind, TransportFetchError};
+use lockkeeper_channel::{
+    ChannelError, ChannelErrorKind, TransportFetchError, names::TIMESTAMP_PATH,
+};
 use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Client, Response, StatusCode, header, redirect};
 use sync_wrapper::SyncStream;
@@ -227,6 +229,10 @@ impl MirrorTransport {
         let failed = |kind, why: &str| TransportFetchError::new(kind, format!("{url}: {why}"));
         let unreachable = |why: &str| failed(ChannelErrorKind::Unreachable, why);
         let mut request = self.client.get(url.clone()).header(header::ACCEPT_ENCODING, "identity");
+        if path == TIMESTAMP_PATH {
+            // A cached copy would hide a recall.
+            request = request.header(header::CACHE_CONTROL, "no-cache");
+        }
         if offset > 0 || end.is_some() {
             let last = end.map(|end| (end - 1).to_string()).unwrap_or_default();
             request = request.header(header::RANGE, format!("bytes={offset}-{last}"));

@@ -113,7 +113,9 @@ async fn checking_an_unchanged_channel_takes_two_requests() {
     assert_eq!(target_version(&check_as_agent(&lab, lab.remote()).await.unwrap()), "1.0.0");
     let requests = lab.server.requests().split_off(before);
     assert_eq!(requests.len(), 2, "{requests:?}");
-    assert!(requests[0].ends_with("/2.root.json") && requests[1].ends_with("/timestamp.json"));
+    assert!(
+        requests[0].ends_with("/2.root.json") && requests[1].ends_with("/timestamp.json uncached")
+    );
     // Files that the metadata no longer refers to are removed from the spool.
     lab.publish("1.1.0").await;
     check_as_agent(&lab, lab.remote()).await.unwrap();
