@@ -29,3 +29,12 @@ fn a_reason_that_every_machine_shows_is_not_blank() {
         }
     }
 }
+
+#[test]
+fn a_channel_is_enough_to_join_and_its_fingerprint_is_checked() {
+    assert_eq!(usage_error("rebootctl join --channel beta", &[]), None);
+    for line in ["rebootctl init --channel-root", "rebootctl join --channel-root"] {
+        assert_eq!(usage_error(line, &[&"0a".repeat(32)]), None, "{line}");
+        assert_eq!(usage_error(line, &["1.root.json"]), Some(ErrorKind::ValueValidation), "{line}");
+    }
+}

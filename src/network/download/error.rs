@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use lockkeeper_channel::ChannelError;
+use lockkeeper_channel::{ChannelError, TransportFetchError};
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
 use lockkeeper_http::HttpError;
 use lockkeeper_releases::{ChannelDocumentError, omaha::response::OmahaResponseError};
@@ -20,6 +20,14 @@ pub enum DownloadError {
     /// No mirror has a valid channel. Holds the error of the first attempt.
     #[error(transparent)]
     Channel(#[from] ChannelError),
+    #[error("cannot fetch the channel's root")]
+    NoRoot(#[source] TransportFetchError),
+    /// It does not tell the server's fingerprint, which would invite trusting that.
+    #[error(
+        "the root of the channel at {0} does not match the fingerprint: the fingerprint is wrong, or \
+         another channel is served there"
+    )]
+    OtherRoot(Box<Url>),
     /// The downloaded files cannot be stored in the given directory.
     #[error("{0}: {1}")]
     Spool(PathBuf, #[source] io::Error),

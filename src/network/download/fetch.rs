@@ -7,10 +7,11 @@ use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
     check::{ChannelCheckResult, fetch_channel_and_choose_release},
     client::ChannelClient,
+    names::metadata_path,
 };
 use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::packages::plan::SystemImage;
-use lockkeeper_host::clock;
+use lockkeeper_host::{clock, digest::sha256_hex_of_reader};
 use lockkeeper_releases::{choose::ChannelNodeFacts, index::ChunkIndex};
 use tracing::debug;
 use url::Url;
@@ -20,6 +21,8 @@ use super::{
     remote::{DownloadOptions, MirrorTransport},
     spool::SpoolingTransport,
 };
+
+const MAX_ROOT_BYTES: usize = 512 * 1024;
 
 type Spool = SpoolingTransport<MirrorTransport>;
 
@@ -83,6 +86,47 @@ pub async fn fetch_image_index(
     let (index, data_path, spool) = read_from_any_mirror(dir, channel, options, read).await?;
     spool.save_downloaded_files().map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
     Ok((index, data_path))
+}
+
+/// Verifies the channel's listing, with `dir` for temporary files.
+///
+/// # Errors
+/// If no mirror has a valid listing, returns the error of the first attempt.
+pub async fn verify_listing(dir: &Path, channel: &ChannelSettings) -> Result<(), DownloadError> {
+    let client = &ChannelClient::new(&channel.root, &dir.join("seen"));
+    let read = |spool: Spool| async move {
+        client.fetch_and_verify_metadata(spool).await?.fetch_listing(&channel.name).await.map(drop)
+    };
+    read_from_any_mirror(dir, channel, &DownloadOptions::default(), read).await
+}
+
+/// Downloads the channel's first root, whose SHA-256 in hex digits must be `fingerprint`.
+///
+/// # Errors
+/// If no mirror has that file, returns the error of the first one.
+pub async fn fetch_first_root(
+    channel: &ChannelSettings,
+    fingerprint: &str,
+) -> Result<Vec<u8>, DownloadError> {
+    let (path, mut first_error) = (metadata_path(1, "root"), None);
+    let matches = |mut root: &[u8]| {
+        sha256_hex_of_reader(&mut root, |_| Ok(())).is_ok_and(|found| found == fingerprint)
+    };
+    for url in &channel.urls {
+        let (urls, ca_file) = (std::slice::from_ref(url), channel.ca_file.as_deref());
+        let remote = MirrorTransport::new(urls, ca_file, DownloadOptions::default())?;
+        let (mut download, mut root) = (remote.download_from(&path, 0), Vec::new());
+        let error = loop {
+            match download.next_bytes().await {
+                Ok(Some(bytes)) if root.len() < MAX_ROOT_BYTES => root.extend(bytes),
+                Ok(None) if matches(&root) => return Ok(root),
+                Ok(_) => break DownloadError::OtherRoot(Box::new(url.clone())),
+                Err(error) => break DownloadError::NoRoot(error),
+            }
+        };
+        first_error.get_or_insert(error);
+    }
+    Err(first_error.unwrap_or(DownloadError::NoMirror))
 }
 
 /// Calls `read` with each mirror first in turn, until it succeeds or fails for a reason that no

@@ -3,7 +3,12 @@
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use lockkeeper_channel::{ChannelErrorKind, client::ChannelClient};
-use lockkeeper_download::remote::MirrorTransport;
+use lockkeeper_download::{
+    DownloadError,
+    fetch::{fetch_first_root, verify_listing},
+    remote::MirrorTransport,
+};
+use lockkeeper_host::digest::sha256_hex_of_reader;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use support::server::{FileServer, HttpFault};
 use tokio_rustls::TlsAcceptor;
@@ -113,6 +118,32 @@ async fn interrupted_download_resumes_at_its_offset_on_the_next_mirror() {
             let signed = signed.find(|path| path.to_str().unwrap().ends_with(name));
             assert_eq!(fs::read(&path).unwrap(), fs::read(signed.unwrap()).unwrap());
         }
+    }
+}
+
+#[tokio::test]
+async fn first_root_comes_only_from_a_mirror_that_matches_the_fingerprint() {
+    let (lab, other) = (ChannelFixture::new().await, ChannelFixture::new().await);
+    let root = fs::read(lab.metadata_path("1.root.json")).unwrap();
+    let fingerprint = sha256_hex_of_reader(&mut &root[..], |_| Ok(())).unwrap();
+    let (both, wrong) =
+        (lab.settings(&[&other.server, &lab.server]), lab.settings(&[&other.server]));
+    assert_eq!(fetch_first_root(&both, &fingerprint).await.unwrap(), root);
+    let refusal = verify_listing(&lab.dir.path().join("check"), &wrong).await.unwrap_err();
+    assert!(
+        matches!(&refusal, DownloadError::Channel(error) if error.kind == ChannelErrorKind::Signature),
+        "{refusal}"
+    );
+    for (fault, expected) in [
+        (None, "does not match the fingerprint"),
+        (Some(HttpFault::Endless), "does not match the fingerprint"),
+        (Some(HttpFault::Status(404)), "cannot fetch the channel's root"),
+    ] {
+        if let Some(fault) = fault {
+            other.server.inject_fault("1.root.json", fault);
+        }
+        let refusal = fetch_first_root(&wrong, &fingerprint).await.unwrap_err().to_string();
+        assert!(refusal.contains(expected), "{refusal}");
     }
 }
 

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, builder::Resettable};
 
-use super::window::WindowChoice;
+use super::{channel::parse_fingerprint, window::WindowChoice};
 use crate::etcd_args::EtcdCredentials;
 
 /// clap does not enforce `requires = "endpoint"` if an argument that excludes `--endpoint` is given.
 const ETCD_OPTIONS: [&str; 5] = ["prefix", "cert", "key", "user", "password_file"];
 
 const FLEET_ARGUMENTS: [&str; 4] = ["string", "file", "endpoint", "repair"];
+const OTHER_CHANGES: [&str; 4] = ["group", "channel", "channel_url", "channel_root"];
 const CACERT_HELP: &str =
     "The CA of etcd's certificate, or of the hub's if the system does not trust it";
 
@@ -28,7 +29,7 @@ pub struct InitArgs {
 /// Arguments of `join`.
 #[derive(Debug, clap::Args)]
 #[command(group(ArgGroup::new("fleet").args(FLEET_ARGUMENTS)))]
-#[command(group(ArgGroup::new("change").required(true).multiple(true).args(FLEET_ARGUMENTS).arg("group")))]
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(FLEET_ARGUMENTS).args(OTHER_CHANGES)))]
 #[command(mut_arg("cacert", |cacert| cacert.requires(Resettable::Reset).help(CACERT_HELP)))]
 pub struct JoinArgs {
     /// The join string that `lockkeeper-hub init` has printed, or "-" to read it from standard
@@ -81,6 +82,17 @@ pub struct SetupOptions {
     /// archives.
     #[arg(long, value_parser = ["distribution", "security", "all"])]
     pub updates: Option<String>,
+    /// Follow this release channel, such as "stable". The first time, give --channel-url and
+    /// --channel-root too.
+    #[arg(long, value_name = "NAME")]
+    pub channel: Option<String>,
+    /// Where the channel is published (repeatable, the preferred mirror first).
+    #[arg(long, value_name = "URL")]
+    pub channel_url: Vec<String>,
+    /// The fingerprint of the channel's root of trust, from its publisher: the SHA-256 of its
+    /// metadata/1.root.json, with or without "sha256:".
+    #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
+    pub channel_root: Option<String>,
     /// Send messages to this mail address (repeatable).
     #[arg(long, value_name = "ADDRESS")]
     pub mail: Vec<String>,

@@ -3,6 +3,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod args;
+mod channel;
 mod drop_in;
 mod files;
 mod hub_tokens;

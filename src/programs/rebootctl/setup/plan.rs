@@ -18,6 +18,7 @@ use url::Url;
 
 use super::{
     args::SetupOptions,
+    channel::channel_settings,
     drop_in::{CHOSEN_MARK, DropIn, Setting},
     files::{PlannedFile, Readers},
     left::left_drop_in_path,
@@ -108,6 +109,7 @@ impl<'a> Machine<'a> {
             settings.push(Setting::new("strategy", Strategy::Reboot.name()));
         }
         settings.extend(requested_settings(options));
+        settings.extend(channel_settings(options, &self.config.settings)?);
         let wants_to_replace = options.replace_unattended_upgrades
             || (self.is_first_setup() && !options.keep_unattended_upgrades);
         let replaced = self.unattended.clone().filter(|_| wants_to_replace);

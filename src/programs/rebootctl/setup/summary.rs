@@ -9,10 +9,13 @@ use lockkeeper_config::{
     reboot_times::RebootTimes,
     settings::{Settings, Strategy},
 };
-use lockkeeper_core::glob::matches_any_glob;
-use lockkeeper_core::text::{counted, sanitize_to_one_line};
+use lockkeeper_core::{
+    glob::matches_any_glob,
+    text::{counted, sanitize_to_one_line},
+};
 use lockkeeper_workloads::outlook::RebootOutlook;
 use serde_json::Value;
+use url::Url;
 
 /// Returns the effective value of a string or a list of strings, without quotes.
 fn plain_value(config: &LoadedConfig, key: &str) -> Option<String> {
@@ -81,8 +84,13 @@ pub(super) fn describe_settings(config: &LoadedConfig) -> String {
         }
         _ => "alarms in the journal, and to root if mail works",
     };
+    let channel = settings.channel.as_ref().map(|channel| {
+        let urls: Vec<&str> = channel.urls.iter().map(Url::as_str).collect();
+        format!("  channel:  {} at {}\n", channel.name, urls.join(", "))
+    });
+    let channel = channel.unwrap_or_default();
     format!(
-        "This machine {behaviour}.\n  updates:  {}\n  window:   {}\n  reboots:  {reboots}\n  messages: {}\n",
+        "This machine {behaviour}.\n{channel}  updates:  {}\n  window:   {}\n  reboots:  {reboots}\n  messages: {}\n",
         describe_updates(config),
         describe_windows(config),
         describe_messages(config).as_deref().unwrap_or(alarms)

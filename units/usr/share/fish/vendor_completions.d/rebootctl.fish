@@ -402,6 +402,9 @@ snapd\t''"
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l updates -d 'Which updates to install: the distribution\'s, only its security updates, or those of all archives' -r -f -a "distribution\t''
 security\t''
 all\t''"
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l channel -d 'Follow this release channel, such as "stable". The first time, give --channel-url and --channel-root too' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l channel-url -d 'Where the channel is published (repeatable, the preferred mirror first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l channel-root -d 'The fingerprint of the channel\'s root of trust, from its publisher: the SHA-256 of its metadata/1.root.json, with or without "sha256:"' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l mail -d 'Send messages to this mail address (repeatable)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l webhook -d 'Send messages to this webhook: its URL, or the absolute path of a file with the URL' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l webhook-format -d 'The webhook\'s format: json, slack, mattermost, teams, discord or ntfy' -r
@@ -427,6 +430,9 @@ snapd\t''"
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l updates -d 'Which updates to install: the distribution\'s, only its security updates, or those of all archives' -r -f -a "distribution\t''
 security\t''
 all\t''"
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l channel -d 'Follow this release channel, such as "stable". The first time, give --channel-url and --channel-root too' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l channel-url -d 'Where the channel is published (repeatable, the preferred mirror first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l channel-root -d 'The fingerprint of the channel\'s root of trust, from its publisher: the SHA-256 of its metadata/1.root.json, with or without "sha256:"' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l mail -d 'Send messages to this mail address (repeatable)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l webhook -d 'Send messages to this webhook: its URL, or the absolute path of a file with the URL' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l webhook-format -d 'The webhook\'s format: json, slack, mattermost, teams, discord or ntfy' -r

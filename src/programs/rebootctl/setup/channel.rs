@@ -1,0 +1,131 @@
+//! Turns the options that name a release channel into settings and a trusted root, after testing them
+//! against the channel. Changes nothing.
+//!
+//! Only the command line chooses the root. Nothing here comes from a join string or a fleet's lock.
+
+use std::{fs, path::Path};
+
+use lockkeeper_channel::ChannelErrorKind;
+use lockkeeper_config::settings::{ChannelSettings, Settings};
+use lockkeeper_core::{digest::is_sha256, image_name::strip_digest_prefix};
+use lockkeeper_download::{DownloadError, fetch};
+
+use super::{
+    agent::AGENT_UNIT,
+    args::SetupOptions,
+    drop_in::Setting,
+    files::{PlannedFile, Readers, private_temp_dir},
+    plan::SetupPlan,
+};
+use crate::{commands::admin_store::AGENT_STATE_DIR, error::CliError};
+
+const EXECUTOR_CHANNEL_DIR: &str = "/var/lib/lockkeeper-executor/channel";
+/// The newest root that the executor has verified, below its directory. It overrides `channel.root`.
+const VERIFIED_ROOT: &str = "seen/current/root.json";
+
+/// Returns the hex digits of a fingerprint, or of a line of `sha256sum`.
+pub(super) fn parse_fingerprint(text: &str) -> Result<String, &'static str> {
+    let word = text.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
+    let digits = strip_digest_prefix(&word);
+    is_sha256(digits).then(|| digits.to_owned()).ok_or("write \"sha256:\" and 64 hex digits")
+}
+
+impl SetupOptions {
+    const fn names_channel(&self) -> bool {
+        self.channel.is_some() || !self.channel_url.is_empty() || self.channel_root.is_some()
+    }
+}
+
+pub(super) fn channel_settings(
+    options: &SetupOptions,
+    current: &Settings,
+) -> Result<Vec<Setting>, CliError> {
+    let SetupOptions { channel: name, channel_url: urls, .. } = options;
+    if options.names_channel() && current.channel.is_none() && (name.is_none() || urls.is_empty()) {
+        let why =
+            "this machine follows no channel yet: give --channel, --channel-url and --channel-root";
+        return Err(CliError::failed(why));
+    }
+    let name = name.as_deref().map(|name| Setting::new("channel.name", name));
+    let urls = (!urls.is_empty()).then(|| Setting::new("channel.urls", urls.clone()));
+    Ok(name.into_iter().chain(urls).collect())
+}
+
+/// Reads the channel as the machine will, and adds its root to `plan` unless the machine has it.
+pub(super) async fn plan_channel(
+    options: &SetupOptions,
+    plan: &mut SetupPlan,
+) -> Result<(), CliError> {
+    let channel = plan.config.settings.channel.as_ref();
+    let Some(channel) = channel.filter(|_| options.names_channel()) else { return Ok(()) };
+    let Some(fingerprint) = &options.channel_root else {
+        if !channel.root.exists() {
+            let why = "this machine trusts no channel yet: give --channel-root, with the fingerprint \
+                from the channel's publisher";
+            return Err(CliError::failed(why));
+        }
+        return read_channel(channel, &channel.root).await?.map_err(CliError::from_error);
+    };
+    let content =
+        fetch::fetch_first_root(channel, fingerprint).await.map_err(CliError::from_error)?;
+    let dir = private_temp_dir()?;
+    let given = dir.path().join("root.json");
+    fs::write(&given, &content)?;
+    read_channel(channel, &given).await?.map_err(CliError::from_error)?;
+    is_root_of(channel, &Path::new(EXECUTOR_CHANNEL_DIR).join(VERIFIED_ROOT)).await?;
+    // A later root of the same channel stays, because it may have revoked keys of the first.
+    let installed = fs::read(&channel.root).ok().filter(|installed| *installed != content);
+    let content = match installed {
+        Some(later) if is_root_of(channel, &channel.root).await? => later,
+        _ => content,
+    };
+    plan.files
+        .insert(0, PlannedFile { path: channel.root.clone(), content, readers: Readers::All });
+    Ok(())
+}
+
+/// Returns `false` if `root` is missing or damaged. Fails if it belongs to other keys: what the machine
+/// remembers of their releases would be wrong for this channel.
+async fn is_root_of(channel: &ChannelSettings, root: &Path) -> Result<bool, CliError> {
+    let text = fs::read(root).unwrap_or_default();
+    if serde_json::from_slice::<serde_json::Value>(&text).is_err() {
+        return Ok(false);
+    }
+    match read_channel(channel, root).await? {
+        Ok(()) => Ok(true),
+        Err(DownloadError::Channel(error)) if error.kind == ChannelErrorKind::Signature => {
+            Err(CliError::Failed(format!(
+                "this machine trusts a channel with other keys. To give that one up, run this while no \
+                    update is under way, and repeat the command: systemctl stop {AGENT_UNIT} && rm -rf \
+                    {} {AGENT_STATE_DIR}/channel {EXECUTOR_CHANNEL_DIR}",
+                channel.root.display()
+            )))
+        }
+        Err(error) => Err(CliError::from_error(error)),
+    }
+}
+
+/// Verifies the channel's listing against `root` alone.
+async fn read_channel(
+    channel: &ChannelSettings,
+    root: &Path,
+) -> Result<Result<(), DownloadError>, CliError> {
+    let channel = ChannelSettings { root: root.to_owned(), ..channel.clone() };
+    Ok(Box::pin(fetch::verify_listing(private_temp_dir()?.path(), &channel)).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_is_taken_as_it_is_printed() {
+        let hex = "0a".repeat(32);
+        for text in [format!("sha256:{hex}"), hex.to_uppercase(), format!("{hex}  1.root.json\n")] {
+            assert_eq!(parse_fingerprint(&text).as_ref(), Ok(&hex));
+        }
+        for text in ["", "sha256:", &hex[1..], &format!("sha1:{hex}")] {
+            assert!(parse_fingerprint(text).is_err(), "{text}");
+        }
+    }
+}
