@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, builder::Resettable};
 
-use super::{channel::parse_fingerprint, window::WindowChoice};
+use super::{fingerprint::parse_fingerprint, window::WindowChoice};
 use crate::etcd_args::EtcdCredentials;
 
 /// clap does not enforce `requires = "endpoint"` if an argument that excludes `--endpoint` is given.

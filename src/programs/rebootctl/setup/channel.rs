@@ -7,7 +7,6 @@ use std::{fs, path::Path};
 
 use lockkeeper_channel::ChannelErrorKind;
 use lockkeeper_config::settings::{ChannelSettings, Settings};
-use lockkeeper_core::{digest::is_sha256, image_name::strip_digest_prefix};
 use lockkeeper_download::{DownloadError, fetch};
 
 use super::{
@@ -22,13 +21,6 @@ use crate::{commands::admin_store::AGENT_STATE_DIR, error::CliError};
 const EXECUTOR_CHANNEL_DIR: &str = "/var/lib/lockkeeper-executor/channel";
 /// The newest root that the executor has verified, below its directory. It overrides `channel.root`.
 const VERIFIED_ROOT: &str = "seen/current/root.json";
-
-/// Returns the hex digits of a fingerprint, or of a line of `sha256sum`.
-pub(super) fn parse_fingerprint(text: &str) -> Result<String, &'static str> {
-    let word = text.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
-    let digits = strip_digest_prefix(&word);
-    is_sha256(digits).then(|| digits.to_owned()).ok_or("write \"sha256:\" and 64 hex digits")
-}
 
 impl SetupOptions {
     const fn names_channel(&self) -> bool {
@@ -112,20 +104,4 @@ async fn read_channel(
 ) -> Result<Result<(), DownloadError>, CliError> {
     let channel = ChannelSettings { root: root.to_owned(), ..channel.clone() };
     Ok(Box::pin(fetch::verify_listing(private_temp_dir()?.path(), &channel)).await)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_fingerprint_is_taken_as_it_is_printed() {
-        let hex = "0a".repeat(32);
-        for text in [format!("sha256:{hex}"), hex.to_uppercase(), format!("{hex}  1.root.json\n")] {
-            assert_eq!(parse_fingerprint(&text).as_ref(), Ok(&hex));
-        }
-        for text in ["", "sha256:", &hex[1..], &format!("sha1:{hex}")] {
-            assert!(parse_fingerprint(text).is_err(), "{text}");
-        }
-    }
 }

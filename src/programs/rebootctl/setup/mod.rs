@@ -6,6 +6,7 @@ pub(crate) mod args;
 mod channel;
 mod drop_in;
 mod files;
+mod fingerprint;
 mod hub_tokens;
 mod install;
 mod join;
