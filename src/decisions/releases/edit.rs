@@ -42,6 +42,24 @@ pub enum ListingEditError {
     AlreadyPaused(Version),
     #[error("{0} is already offered to all machines")]
     RolloutComplete(Version),
+    #[error(
+        "the earlier pace of {0} is not known: say with --over how long the rest takes, such as \
+         `--over 24h`, or `--over 0s` for all machines at once"
+    )]
+    UnknownPace(Version),
+    /// The channel `to` lacks a barrier that precedes `version` in the channel `from`.
+    #[error(
+        "the machines of {to} would skip the barrier {barrier} ({reason}): first run `rebootctl channel \
+         promote {barrier} --from {from} --to {to}`, or `rebootctl channel lift-barrier {barrier} \
+         --channel {from}` if no machine needs it"
+    )]
+    SkipsBarrier { barrier: Version, reason: String, from: String, to: String },
+    /// The same, but `to` has recalled that release, so it cannot be promoted.
+    #[error(
+        "the machines of {to} would skip the barrier {barrier}, which is recalled there: if they may, first \
+         run `rebootctl channel lift-barrier {barrier} --channel {from}`"
+    )]
+    SkipsRecalledBarrier { barrier: Version, from: String, to: String },
     /// The rollback target of a recall must be older than the recalled release.
     #[error("{back_to} is not older than {version}")]
     NotOlder {
@@ -75,7 +93,7 @@ impl ChannelListing {
     ///
     /// # Errors
     /// Fails if `from` does not list the release or has recalled it, or if this channel already
-    /// lists it.
+    /// lists it, or does not offer a barrier that precedes it in `from`.
     pub fn promote_release(
         &mut self,
         from: &Self,
@@ -86,11 +104,36 @@ impl ChannelListing {
             return Err(from.unknown_release_error(version));
         };
         ensure_not_recalled(offer)?;
+        if self.find_offer(version).is_none() && self.end_reason().is_none() {
+            self.ensure_has_barriers(from, version)?;
+        }
         let mut promoted = offer.clone();
-        promoted.rollout = rollout;
+        promoted.replace_rollout(rollout, None);
         // The `downgrade` flag belongs to a recall in the source channel.
         promoted.downgrade = false;
         self.add_release(promoted)
+    }
+
+    /// Fails with the lowest barrier of `source` below `version` that this channel does not offer. If it
+    /// offers that release, the nodes obey the barrier, unless an administrator has lifted it here.
+    fn ensure_has_barriers(
+        &self,
+        source: &Self,
+        version: &Version,
+    ) -> Result<(), ListingEditError> {
+        let is_offered =
+            |version| self.find_offer(version).is_some_and(|own| own.recalled.is_none());
+        let skipped = source
+            .releases
+            .iter()
+            .filter(|offer| offer.version < *version && !is_offered(&offer.version))
+            .filter_map(|offer| Some((offer.version.clone(), offer.active_barrier()?.to_owned())));
+        let Some((barrier, reason)) = skipped.min() else { return Ok(()) };
+        let (from, to) = (source.channel.clone(), self.channel.clone());
+        Err(match self.find_offer(&barrier) {
+            Some(_) => ListingEditError::SkipsRecalledBarrier { barrier, from, to },
+            None => ListingEditError::SkipsBarrier { barrier, reason, from, to },
+        })
     }
 
     /// Pauses a rollout and returns the fraction of nodes to which the release stays offered. A release
@@ -104,31 +147,44 @@ impl ChannelListing {
         now: Timestamp,
     ) -> Result<f64, ListingEditError> {
         let offer = self.require_offer_mut(version)?;
-        offer.rollout = match offer.rollout {
+        let paused = match offer.rollout {
             _ if offer.rollout.node_share_at(now) >= 1.0 => Rollout::Share(0.0),
             Rollout::Share(_) => return Err(ListingEditError::AlreadyPaused(version.clone())),
             Rollout::Ramp { .. } => offer.rollout.paused_at(now),
         };
+        offer.replace_rollout(paused, Some(offer.rollout.clone()));
         Ok(offer.rollout.node_share_at(now))
     }
 
-    /// Resumes a rollout from the fraction of nodes that it has reached, and returns that fraction.
+    /// Resumes a rollout from the fraction of nodes that it has reached, and returns that fraction and the
+    /// schedule. Without a `duration`, it keeps its pace. Without a `start`, it goes on `now`, or at its
+    /// own start if that is still to come.
     ///
     /// # Errors
-    /// Fails if the release is not listed, was recalled or is already offered to all nodes.
+    /// Fails if the release is not listed, was recalled or is already offered to all nodes, or if its
+    /// pace is needed and not known.
     pub fn resume_rollout(
         &mut self,
         version: &Version,
-        schedule: RolloutSchedule,
-    ) -> Result<f64, ListingEditError> {
+        (start, duration): (Option<Timestamp>, Option<Duration>),
+        now: Timestamp,
+    ) -> Result<(f64, RolloutSchedule), ListingEditError> {
         let offer = self.require_offer_mut(version)?;
         ensure_not_recalled(offer)?;
-        let share = offer.rollout.node_share_at(schedule.start);
+        let share = offer.rollout.node_share_at(now);
         if share >= 1.0 {
             return Err(ListingEditError::RolloutComplete(version.clone()));
         }
-        offer.rollout = schedule.rollout_from_share(share);
-        Ok(share)
+        let earlier = pacing_rollout(offer);
+        let duration = duration.or_else(|| earlier.as_ref()?.time_to_finish_from(share));
+        let duration = duration.ok_or_else(|| ListingEditError::UnknownPace(version.clone()))?;
+        let start = start.unwrap_or(match earlier {
+            Some(Rollout::Ramp { start, .. }) if share <= 0.0 => start.max(now),
+            _ => now,
+        });
+        let schedule = RolloutSchedule { start, duration };
+        offer.replace_rollout(schedule.rollout_from_share(share), None);
+        Ok((share, schedule))
     }
 
     /// Offers a release to a fixed fraction of the nodes.
@@ -144,7 +200,9 @@ impl ChannelListing {
         ensure_not_recalled(offer)?;
         let rollout = Rollout::Share(share);
         rollout.validate()?;
-        offer.rollout = rollout;
+        // Whoever limits a release that went to all at once does not expect `resume` to undo that at once.
+        let is_gradual = |earlier: &Rollout| matches!(earlier, Rollout::Ramp { seconds: 1.., .. });
+        offer.replace_rollout(rollout, pacing_rollout(offer).filter(is_gradual));
         Ok(())
     }
 
@@ -198,6 +256,14 @@ impl ChannelListing {
 
     fn unknown_release_error(&self, version: &Version) -> ListingEditError {
         ListingEditError::UnknownRelease { channel: self.channel.clone(), version: version.clone() }
+    }
+}
+
+/// Returns the rollout that has set the pace of `offer`: the running one, or else the interrupted one.
+fn pacing_rollout(offer: &ReleaseOffer) -> Option<Rollout> {
+    match offer.rollout {
+        Rollout::Ramp { .. } => Some(offer.rollout.clone()),
+        Rollout::Share(_) => offer.interrupted_rollout(),
     }
 }
 
@@ -288,14 +354,14 @@ mod tests {
         let twice =
             listing.pause_rollout(&version_with_minor(0), sample_rollout_start() + 5 * HOUR);
         assert_eq!(edit_error_message(twice), "the rollout of 1.0.0 is already paused");
-        let pace = RolloutSchedule { start: sample_rollout_start() + 8 * HOUR, duration: 6 * HOUR };
-        listing.resume_rollout(&version_with_minor(0), pace).unwrap();
+        let (pace, now) = ((None, None), sample_rollout_start() + 8 * HOUR);
+        listing.resume_rollout(&version_with_minor(0), pace, now).unwrap();
         let rollout = &offer(&listing, 0).rollout;
         assert!((rollout.node_share_at(sample_rollout_start() + 8 * HOUR) - 0.4).abs() < 1e-9);
         assert!((rollout.node_share_at(sample_rollout_start() + 11 * HOUR) - 0.7).abs() < 1e-9);
         listing.set_rollout_share(&version_with_minor(0), 1.0).unwrap();
         assert_eq!(
-            edit_error_message(listing.resume_rollout(&version_with_minor(0), pace)),
+            edit_error_message(listing.resume_rollout(&version_with_minor(0), pace, now)),
             "1.0.0 is already offered to all machines"
         );
         assert!(

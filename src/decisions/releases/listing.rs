@@ -1,7 +1,7 @@
 //! A channel's listing: the signed document that names the channel's releases and the conditions
 //! under which a node may install each.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use jiff::Timestamp;
 use semver::{Version, VersionReq};
@@ -16,10 +16,14 @@ use super::{
 /// The schema version of [`ChannelListing`].
 pub const LISTING_SCHEMA_VERSION: u32 = 1;
 
+/// The intervals between two channel checks that a node accepts. It takes the nearest for any other.
+pub const POLL_SECONDS: RangeInclusive<u64> = 10..=24 * 3600;
+
 // Fields that start with `x-` are comments to version 0.1 agents. A publisher may have used the same
 // names for something else, so a value of another type is ignored.
 const ADDED_AFTER_FIELD: &str = "x-added-after";
 const ENDED_FIELD: &str = "x-ended";
+const INTERRUPTED_FIELD: &str = "x-interrupted";
 const RENAMED_TO_FIELD: &str = "x-renamed-to";
 
 /// The releases that a channel offers, with their rollouts and conditions.
@@ -114,6 +118,19 @@ impl ReleaseOffer {
         if !versions.is_empty() {
             self.unknown_fields.insert(ADDED_AFTER_FIELD.to_owned(), versions.into());
         }
+    }
+
+    /// Returns the rollout that a pause or a fixed share has replaced, if that is known.
+    pub(super) fn interrupted_rollout(&self) -> Option<Rollout> {
+        Rollout::deserialize(self.unknown_fields.get(INTERRUPTED_FIELD)?).ok()
+    }
+
+    /// Replaces the rollout, and records the `interrupted` one, whose pace it may return to.
+    pub(super) fn replace_rollout(&mut self, rollout: Rollout, interrupted: Option<Rollout>) {
+        self.rollout = rollout;
+        self.unknown_fields.remove(INTERRUPTED_FIELD);
+        let value = interrupted.and_then(|rollout| serde_json::to_value(rollout).ok());
+        self.unknown_fields.extend(value.map(|value| (INTERRUPTED_FIELD.to_owned(), value)));
     }
 
     /// Returns whether every node may install this release, now and later.

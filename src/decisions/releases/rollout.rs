@@ -68,6 +68,18 @@ impl Rollout {
         start.checked_add(wait).ok()
     }
 
+    /// Returns how long this rollout's pace takes from the fraction `share` to all nodes, or `None` if it
+    /// has no pace.
+    pub(super) fn time_to_finish_from(&self, share: f64) -> Option<Duration> {
+        match *self {
+            Self::Ramp { seconds, from, .. } => {
+                let left = seconds_f64(seconds) * (1.0 - share) / (1.0 - from);
+                Duration::try_from_secs_f64(left.round()).ok()
+            }
+            Self::Share(fixed) => (fixed >= 1.0).then_some(Duration::ZERO),
+        }
+    }
+
     /// Returns a rollout that stays at the fraction reached at `now`.
     #[must_use]
     pub fn paused_at(&self, now: Timestamp) -> Self {

@@ -1,6 +1,6 @@
 //! Merges the package sets of several machines, and compares the sets of two releases.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use lockkeeper_core::{packages::deb_version::compare_deb_versions, text::abbreviated_list};
 
@@ -61,6 +61,15 @@ impl ReleaseSystemSet {
             return Ok(());
         }
         Err(ConflictingSets { system: self.system_name(), packages: conflicts })
+    }
+
+    /// Returns the names of this set's packages that `other` lacks.
+    #[must_use]
+    pub fn packages_missing_from(&self, other: &Self) -> Vec<&str> {
+        let kept: BTreeSet<String> =
+            other.packages.iter().map(ReleasePackage::name_arch_key).collect();
+        let missing = self.packages.iter().filter(|own| !kept.contains(&own.name_arch_key()));
+        missing.map(|package| package.name.as_str()).collect()
     }
 
     /// Returns the names of the packages that are older in this set than in `other`.

@@ -106,6 +106,14 @@ pub fn record_as_published(dir: &Path) -> io::Result<()> {
     state_file::replace_file_atomically(&dir.join(PUBLISHED_TIMESTAMP_FILE), &timestamp, 0o644)
 }
 
+/// Returns whether a publisher's directory was signed since it was last published or pulled, or has never
+/// been either.
+#[must_use]
+pub fn has_unpublished_changes(dir: &Path) -> bool {
+    let published = fs::read(dir.join(PUBLISHED_TIMESTAMP_FILE)).ok();
+    published != fs::read(dir.join("public").join(TIMESTAMP_PATH)).ok()
+}
+
 /// Returns whether a target file is already mirrored. Comparing the size is enough, because the
 /// name contains the digest and only complete files are renamed into place.
 fn is_already_mirrored(path: &Path, size: Option<u64>) -> bool {

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_releases::{
     choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
-    listing::ChannelListing,
+    listing::{ChannelListing, POLL_SECONDS},
     release::Release,
     report::ChannelCheckReport,
     signatures::expiry_warning,
@@ -124,5 +124,7 @@ fn channel_concerns(
 /// The pacing server's interval takes precedence over the listing's.
 fn channel_poll_interval_secs(listing: &ChannelListing, node: &ChannelNodeFacts) -> Option<u64> {
     let paced = node.pacing.as_ref().and_then(|paced| paced.wait);
-    paced.or(listing.poll_seconds).map(|seconds| seconds.clamp(10, 24 * 3600))
+    paced
+        .or(listing.poll_seconds)
+        .map(|seconds| seconds.clamp(*POLL_SECONDS.start(), *POLL_SECONDS.end()))
 }

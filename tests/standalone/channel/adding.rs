@@ -89,7 +89,7 @@ async fn a_release_is_compared_with_those_beside_it() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     run_ok(dir, &["init", "alpha", "stable"]).await;
-    write_set(&dir.join("a"), "bookworm", "file:/nowhere/", &["app=2"]);
+    write_set(&dir.join("a"), "bookworm", "file:/nowhere/", &["app=2", "sudo=1"]);
     write_set(&dir.join("b"), "trixie", "file:/nowhere/", &["app=2"]);
     run_ok(dir, &add("1.0.0", &["--set", "b"])).await;
     write_set(&dir.join("a"), "bookworm", "file:/nowhere/", &["app=1"]);
@@ -105,6 +105,7 @@ async fn a_release_is_compared_with_those_beside_it() {
         warnings.contains("for debian bookworm (amd64), 1 package is older than in 1.0.0 (app)"),
         "{warnings}"
     );
+    assert!(warnings.contains("2.0.0 lacks 1 package of 1.0.0 (sudo)"), "{warnings}");
     assert!(warnings_of(dir, &add("1.5.0", &[])).await.contains("machines take 2.0.0 instead"));
     // The same contents may be added to a second channel.
     run_ok(dir, &["add", "1.5.0", "--to", "alpha", "--set", "a"]).await;

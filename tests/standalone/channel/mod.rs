@@ -15,6 +15,7 @@ mod mistakes;
 mod naming;
 mod omaha;
 mod omaha_server;
+mod promoting;
 mod publishing;
 mod recalling;
 mod removing;

@@ -5,7 +5,9 @@ use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use lockkeeper_publish::SigningKeyRole;
-use lockkeeper_releases::{archive::AptArchive, pins::ContainerImagePin, release::ReleaseUrgency};
+use lockkeeper_releases::{
+    archive::AptArchive, listing::POLL_SECONDS, pins::ContainerImagePin, release::ReleaseUrgency,
+};
 use semver::{Version, VersionReq};
 
 use crate::{etcd_args::LockSelectorArgs, values::parse_duration_arg};
@@ -41,10 +43,14 @@ pub enum ChannelCommand {
         #[command(flatten)]
         lifetimes: LifetimeArgs,
     },
-    /// Add an empty channel, or open one that has ended.
+    /// Add an empty channel, open one that has ended, or set how often its machines check.
     Create {
         /// Name of the channel.
         channel: String,
+        /// How often the channel's machines check for updates, from "10s" to "1d", or "0s" to leave
+        /// that to their check.interval. The channel may exist already.
+        #[arg(long, value_name = "DURATION", value_parser = parse_poll_interval)]
+        poll: Option<Duration>,
     },
     /// Rename a channel. Its followers keep getting its releases, and are told of the new name.
     Rename {
@@ -65,7 +71,8 @@ pub enum ChannelCommand {
     Set,
     /// Add a new release to a channel.
     Add(Box<AddReleaseArgs>),
-    /// Copy a release from one channel to another, with the same conditions.
+    /// Copy a release from one channel to another, with the same conditions, unless that would skip a
+    /// barrier.
     Promote {
         /// Version of the release.
         #[arg(value_name = "VERSION")]
@@ -203,6 +210,12 @@ fn parse_reason(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("the reason is empty") } else { Ok(text.to_owned()) }
 }
 
+fn parse_poll_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration_arg(text).map_err(|error| error.to_string())?;
+    let is_valid = interval.is_zero() || POLL_SECONDS.contains(&interval.as_secs());
+    is_valid.then_some(interval).ok_or_else(|| "use between 10s and 1d, or 0s".to_owned())
+}
+
 /// The option that changes how long signatures are valid.
 #[derive(Debug, Args)]
 pub struct LifetimeArgs {
@@ -317,9 +330,13 @@ pub enum RolloutChange {
         /// The channel and the release.
         #[command(flatten)]
         which: ReleaseSelectorArgs,
-        /// Schedule for the rest of the rollout.
-        #[command(flatten)]
-        pace: RolloutScheduleArgs,
+        /// How long the rest of the rollout takes ("24h", or "0s" for at once; default: it keeps its
+        /// earlier pace).
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
+        over: Option<Duration>,
+        /// When the rollout continues (default: now, but not before its original start).
+        #[arg(long, value_name = "RFC3339")]
+        start: Option<Timestamp>,
     },
     /// Offer the release to a fixed share of the machines.
     Set {

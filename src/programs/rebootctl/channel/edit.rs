@@ -1,9 +1,10 @@
 //! The `channel` subcommands that edit listings. Each reads a listing, changes it, signs it, and reminds the
 //! administrator to publish it.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use jiff::Timestamp;
+use lockkeeper_core::text::format_utc;
 use lockkeeper_publish::{ChannelPublisher, PublishError};
 use lockkeeper_releases::{
     edit::{ListingEditError, RolloutSchedule},
@@ -21,15 +22,12 @@ use super::{
 use crate::{error::CliError, output::print_text};
 
 impl RolloutScheduleArgs {
-    fn to_schedule(self, now: Timestamp) -> RolloutSchedule {
-        RolloutSchedule { start: self.start.unwrap_or(now), duration: self.over }
-    }
-
     pub(super) fn to_rollout(self, now: Timestamp) -> Rollout {
         if self.over.is_zero() && self.start.is_none() {
             Rollout::ALL_NODES
         } else {
-            self.to_schedule(now).rollout_from_share(0.0)
+            RolloutSchedule { start: self.start.unwrap_or(now), duration: self.over }
+                .rollout_from_share(0.0)
         }
     }
 }
@@ -64,15 +62,27 @@ pub(super) async fn change_rollout(
     let mut listing = publisher.channel_listing(channel)?;
     let message = match &change {
         RolloutChange::Pause(_) => {
+            let before = listing.find_offer(version).map(|offer| offer.rollout.node_share_at(now));
             let share = listing.pause_rollout(version, now)?;
+            let state = if before > Some(share) { "goes back to" } else { "stays at" };
             format!(
-                "{version} stays at {:.1} % of {channel}, and machines that run it keep it",
+                "{version} {state} {:.1} % of {channel}, and machines that run it keep it",
                 share * 100.0
             )
         }
-        RolloutChange::Resume { pace, .. } => {
-            let share = listing.resume_rollout(version, pace.to_schedule(now))?;
-            format!("{version} continues from {:.1} % of {channel}", share * 100.0)
+        RolloutChange::Resume { start, over, .. } => {
+            let (share, RolloutSchedule { start, duration }) =
+                listing.resume_rollout(version, (*start, *over), now)?;
+            let begin =
+                if start > now { format!(" at {}", format_utc(start)) } else { String::new() };
+            let end = match start.checked_add(duration).unwrap_or(Timestamp::MAX) {
+                end if end > now.max(start) => format!("at {}", format_utc(end)),
+                _ => "at once".to_owned(),
+            };
+            format!(
+                "{version} continues from {:.1} % of {channel}{begin}, and reaches all machines {end}",
+                share * 100.0
+            )
         }
         RolloutChange::Set { percent, .. } => {
             listing.set_rollout_share(version, percent / 100.0)?;
@@ -125,19 +135,32 @@ pub(super) fn channel_names(listings: &[ChannelListing]) -> String {
     listings.iter().map(|listing| listing.channel.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) async fn create_channel(dir: &Path, name: &str, now: Timestamp) -> Result<u8, CliError> {
+pub(super) async fn create_channel(
+    dir: &Path,
+    name: &str,
+    poll: Option<Duration>,
+    now: Timestamp,
+) -> Result<u8, CliError> {
     let mut publisher = ChannelPublisher::open(dir)?;
-    let mut listing = match publisher.channel_listing(name) {
-        Err(PublishError::UnknownChannel { .. }) => ChannelListing::new(name),
-        Ok(listing) if listing.end_reason().is_none() => {
-            return Err(PublishError::ChannelExists(name.to_owned()).into());
-        }
-        ended => ended?,
+    let (mut listing, was_open) = match publisher.channel_listing(name) {
+        Err(PublishError::UnknownChannel { .. }) => (ChannelListing::new(name), false),
+        known => known.map(|listing| (listing.clone(), listing.end_reason().is_none()))?,
     };
+    if was_open && poll.is_none() {
+        return Err(PublishError::ChannelExists(name.to_owned()).into());
+    }
+    let mut done = Vec::from_iter((!was_open).then(|| format!("{name} is open for releases")));
     listing.set_end_reason(None);
+    if let Some(poll) = poll {
+        listing.poll_seconds = Some(poll.as_secs()).filter(|seconds| *seconds > 0);
+        done.push(match listing.poll_seconds {
+            Some(seconds) => format!("the machines of {name} check every {seconds} s"),
+            None => format!("the machines of {name} use their own check.interval"),
+        });
+    }
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    print_text(&format!("{name} is open for releases; publish the channel\n"))
+    print_text(&format!("{}; publish the channel\n", done.join("; ")))
 }
 
 pub(super) async fn rename_channel(

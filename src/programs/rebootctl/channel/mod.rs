@@ -68,7 +68,9 @@ async fn run_subcommand(args: ChannelArgs) -> Result<u8, CliError> {
         ChannelCommand::Init { channels, root_keys, threshold, lifetimes } => {
             signing::init(dir, &channels, (root_keys, threshold), &lifetimes, now).await
         }
-        ChannelCommand::Create { channel } => edit::create_channel(dir, &channel, now).await,
+        ChannelCommand::Create { channel, poll } => {
+            edit::create_channel(dir, &channel, poll, now).await
+        }
         ChannelCommand::Rename { old, new } => edit::rename_channel(dir, &old, &new, now).await,
         ChannelCommand::End { channel, reason } => {
             edit::end_channel(dir, &channel, &reason, now).await

@@ -140,6 +140,14 @@ pub(super) async fn pull_channel(
         format!("{} has what {source} has; {} files downloaded\n", dir.display(), stats.downloaded);
     for old in &before {
         let new = after.iter().find(|new| new.channel == old.channel);
+        let difference = match new {
+            None => Some("is not published"),
+            Some(new) if old.end_reason().is_some() && new.end_reason().is_none() => {
+                Some("is open again")
+            }
+            Some(new) => (new.poll_seconds != old.poll_seconds).then_some("has another --poll"),
+        };
+        text.extend(difference.map(|difference| format!("channel {} {difference}\n", old.channel)));
         for offer in &old.releases {
             let difference = match new.and_then(|new| new.find_offer(&offer.version)) {
                 None => "is not published, or was removed",
@@ -147,6 +155,9 @@ pub(super) async fn pull_channel(
                     "is no longer recalled"
                 }
                 Some(published) if published.rollout != offer.rollout => "has another rollout",
+                Some(published) if offer.barrier.is_none() && published.barrier.is_some() => {
+                    "is a barrier again"
+                }
                 Some(_) => continue,
             };
             let _ = writeln!(text, "{} in {} {difference}", offer.version, old.channel);

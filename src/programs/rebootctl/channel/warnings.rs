@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use lockkeeper_core::text::{abbreviated_list, counted_with_verb};
+use lockkeeper_core::text::{abbreviated_list, counted, counted_with_verb};
 use lockkeeper_publish::ChannelPublisher;
 use lockkeeper_releases::listing::ChannelListing;
 use semver::Version;
@@ -40,6 +40,15 @@ pub(super) fn warn_about_new_release(
             warn(&format!("{version} has nothing for {system}, whose machines stay on {previous}"));
             continue;
         };
+        let missing = old.packages_missing_from(new);
+        if !missing.is_empty() {
+            warn(&format!(
+                "for {system}, {version} lacks {} of {previous} ({}); machines get no updates for a \
+                 package that is in no set",
+                counted(missing.len(), "package"),
+                abbreviated_list(missing, 5)
+            ));
+        }
         let older = new.packages_older_than_in(old);
         if !older.is_empty() {
             warn(&format!(
