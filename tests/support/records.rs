@@ -56,6 +56,7 @@ pub fn own_machine(state: &State, policy: &Policy, at: Now) -> OwnMachine {
         "locks": [LockGroupDoc { group: "default".to_owned(), ..LockGroupDoc::default() }],
     });
     OwnMachine {
+        other_channels: [].into(),
         status: serde_json::from_value(status).unwrap(),
         record: record_of(state, policy, &mut CycleTimingHistory::default(), at),
         quarantine: QuarantineDoc::default(),

@@ -63,7 +63,10 @@ problem_kinds! {
     SecurityKeptBack = "security-kept-back", Risk, "security updates kept back";
     Signatures = "signatures", Notice, "channel must be signed again";
     Blocked = "blocked", Stuck, "blocked";
-    UpdateOverdue = "update-overdue", Notice, "updates overdue", following(),
+    NoChannel = "no-channel", Notice, "no channel",
+        run("With the address and the fingerprint from the channel's publisher",
+            "rebootctl join --channel NAME --channel-url URL --channel-root FINGERPRINT");
+    UpdateOverdue =  "update-overdue", Notice, "updates overdue", following(),
         run("To install them now", "rebootctl apply");
     NotReporting = "not-reporting", Notice, "not reporting", about(Subject::Fleet);
 }

@@ -51,7 +51,13 @@ pub struct Fleet {
     /// The fleet is one machine with a local lock, so texts do not mention groups or slots.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_standalone: bool,
+    /// For a [fleet of one](Self::of_one): the channels that the machines outside it follow.
+    #[serde(skip)]
+    pub other_channels: ChannelsByGroup,
 }
+
+/// The names of the channels that the machines of each group follow.
+pub type ChannelsByGroup = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HubWarning {
@@ -83,6 +89,21 @@ impl Fleet {
     pub fn group_names(&self) -> BTreeSet<&str> {
         let of_machines = self.machines.values().flat_map(FleetMachine::groups);
         of_machines.chain(self.groups.keys()).map(String::as_str).collect()
+    }
+
+    /// Leaves out the groups in which no machine follows a channel.
+    #[must_use]
+    pub fn channels_by_group(&self) -> ChannelsByGroup {
+        let reports = self.machines.values().filter_map(FleetMachine::report);
+        let followed: BTreeSet<(&String, &String)> = reports
+            .filter_map(|report| Some((&report.groups, report.versions.channel.as_ref()?)))
+            .flat_map(|(groups, channel)| groups.iter().map(move |group| (group, channel)))
+            .collect();
+        let mut channels = self.other_channels.clone();
+        for (group, channel) in followed {
+            channels.entry(group.clone()).or_default().insert(channel.clone());
+        }
+        channels
     }
 
     /// Shows every group with `halt`, also one that has no lock yet.

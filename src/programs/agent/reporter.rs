@@ -87,7 +87,7 @@ impl TimelineAndMetricsWriter {
             groups: &settings.lock.groups,
             versions: &SoftwareVersions {
                 release: snapshot.release.clone(),
-                channel: snapshot.channel.clone(),
+                channel: settings.channel.as_ref().map(|channel| channel.name.clone()),
                 ..node::running_software_versions()
             },
             security: security.as_ref(),

@@ -60,7 +60,6 @@ pub struct AgentSnapshot {
     pub group_reader: Option<GroupReader>,
     /// The release of its channel that this machine runs.
     pub release: Option<String>,
-    pub channel: Option<String>,
     /// The progress of staging or installing. The driver fills it in.
     pub progress: Option<UpdateTaskProgress>,
 }
@@ -94,7 +93,6 @@ impl AgentSnapshot {
             fleet_store: Arc::clone(store),
             group_reader: None,
             release: None,
-            channel: None,
             progress: None,
         }
     }
@@ -110,7 +108,6 @@ impl AgentSnapshot {
     #[must_use]
     pub(crate) fn with_channel_report(mut self, report: &ChannelCheckReport) -> Self {
         self.release = report.current.as_ref().map(ToString::to_string);
-        self.channel = Some(report.channel.clone()).filter(|name| !name.is_empty());
         self.with_informational_verdicts(report.verdicts().iter())
     }
 

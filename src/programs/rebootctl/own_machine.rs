@@ -8,7 +8,7 @@ use lockkeeper_core::{
     lock::semaphore::{LockGroupView, LockSlotHolder},
 };
 use lockkeeper_fleet::{
-    overview::{Fleet, FleetMachine},
+    overview::{ChannelsByGroup, Fleet, FleetMachine},
     record::NodeRecord,
 };
 
@@ -16,6 +16,8 @@ pub struct OwnMachine {
     pub status: AgentStatusDoc,
     pub record: NodeRecord,
     pub quarantine: QuarantineDoc,
+    /// What the fleet follows. It is read only if this machine follows no channel.
+    pub other_channels: ChannelsByGroup,
     /// The setting `notify.unchecked_after`.
     pub unchecked_after: Option<Duration>,
 }
@@ -37,6 +39,7 @@ impl OwnMachine {
         let groups = locks.iter().map(|lock| (lock.group.clone(), view_of(lock))).collect();
         let mut fleet = Fleet::of_one((node, record), groups, self.quarantine.all());
         fleet.is_standalone = !self.status.shares_lock();
+        fleet.other_channels.clone_from(&self.other_channels);
         for holder in
             locks.iter().flat_map(|lock| &lock.holders).filter(|holder| holder.phase == "failed")
         {

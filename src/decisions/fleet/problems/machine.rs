@@ -13,12 +13,12 @@ use lockkeeper_core::{
         verdict::{NO_ALLOWED_ARCHIVE, VerdictCode},
     },
     reason::Reason,
-    text::counted,
+    text::{abbreviated_list, counted},
 };
 
 use crate::{
     missing::{DEFAULT_FORGET_AFTER, is_about_to_be_forgotten},
-    overview::FleetMachine,
+    overview::{ChannelsByGroup, FleetMachine},
     record::NodeUpdateStatus,
     update_log::format_secs,
 };
@@ -165,6 +165,24 @@ fn find_missed_checks(
             if is_archive { VerdictCode::SourceSilent } else { VerdictCode::ImagesNotPulled },
         )
     })
+}
+
+/// Finds a machine that follows no channel, in a group whose others do. One that only reports is in no group.
+pub(super) fn find_missing_channel(
+    machine: &FleetMachine,
+    followed: &ChannelsByGroup,
+) -> Option<Symptom> {
+    let NodeUpdateStatus { versions, last_check, groups, .. } = machine.report()?;
+    // Version 0.1 never publishes its channel, and versions up to 0.4 only after a check.
+    if versions.channel.is_some() || versions.agent.starts_with("0.1.") || last_check.is_none() {
+        return None;
+    }
+    let (group, channels) = groups.iter().find_map(|group| followed.get_key_value(group))?;
+    let text = format!(
+        "takes its updates straight from the archives, but others in group {group} follow {}",
+        abbreviated_list(channels.iter().map(String::as_str), 3)
+    );
+    Some(symptom(ProblemKind::NoChannel, Severity::Warning, None, text))
 }
 
 fn find_wrong_clock(offset: SignedDuration) -> Option<Symptom> {

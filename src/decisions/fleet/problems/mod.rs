@@ -15,7 +15,7 @@ use lockkeeper_core::{
 };
 use serde::Serialize;
 
-use self::machine::{Symptom, find_symptoms, symptom};
+use self::machine::{Symptom, find_missing_channel, find_symptoms, symptom};
 pub use self::step::NextStep;
 use super::overview::Fleet;
 use crate::availability::{IS_OUT_OF_SERVICE, Member, members_of};
@@ -79,12 +79,13 @@ pub fn find_problems(
         members.retain(|member| member.availability.outage.is_some());
         members
     });
-    let mut found = BTreeMap::new();
+    let (mut found, channels) = (BTreeMap::new(), fleet.channels_by_group());
     for (id, machine) in &fleet.machines {
         let is_in_cycle = holders
             .get(id.as_str())
             .is_some_and(|(holder, _)| holder.overdue || !holder.is_manual());
-        for symptom in find_symptoms(machine, is_in_cycle, now, unchecked_after) {
+        let own = find_symptoms(machine, is_in_cycle, now, unchecked_after);
+        for symptom in own.into_iter().chain(find_missing_channel(machine, &channels)) {
             let awaited = match symptom.verdict {
                 // The fleet's entries have problems of their own.
                 Some(VerdictCode::Quarantined)

@@ -15,7 +15,7 @@ use lockkeeper_config as config;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_fleet::{
     incidents::find_incidents,
-    overview::Fleet,
+    overview::{ChannelsByGroup, Fleet},
     problems::DEFAULT_UNCHECKED_AFTER,
     record::NodeRecord,
     update_log::{LoggedOutcome, UpdateLogEntry},
@@ -36,15 +36,27 @@ use crate::{
 /// The script that prints the login message waits for two seconds.
 const LOGIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// How long `status` waits for the fleet, which only adds to it.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Returns `None` if the agent is older than this program, as during an upgrade.
-pub(super) async fn fetch_own_machine(status: AgentStatusDoc) -> Option<OwnMachine> {
-    let record = agent_status_proxy().await.ok()?.own_record().await.ok()?.parse().ok()?;
-    Some(complete_own_machine(status, record).await)
+pub(crate) async fn fetch_own_machine(status: AgentStatusDoc) -> Option<OwnMachine> {
+    let record: NodeRecord =
+        agent_status_proxy().await.ok()?.own_record().await.ok()?.parse().ok()?;
+    let may_lack_channel = status.shares_lock()
+        && record.report.as_ref().is_some_and(|report| report.versions.channel.is_none());
+    let channels = async {
+        let read = may_lack_channel.then(|| LockConnection::Agent.fetch_fleet())?;
+        Some(tokio::time::timeout(FLEET_TIMEOUT, read).await.ok()?.ok()?.channels_by_group())
+    };
+    let (own, channels) = tokio::join!(complete_own_machine(status, record), Box::pin(channels));
+    Some(OwnMachine { other_channels: channels.unwrap_or_default(), ..own })
 }
 
 async fn complete_own_machine(status: AgentStatusDoc, record: NodeRecord) -> OwnMachine {
     let quarantine = LockConnection::Agent.fetch_quarantine_if_quick().await;
-    OwnMachine { status, record, quarantine, unchecked_after: unchecked_after() }
+    let other_channels = ChannelsByGroup::new();
+    OwnMachine { status, record, quarantine, other_channels, unchecked_after: unchecked_after() }
 }
 
 /// Returns the setting `notify.unchecked_after`.

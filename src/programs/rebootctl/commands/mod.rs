@@ -1,7 +1,7 @@
 //! Dispatches the parsed command line to the function that implements each subcommand.
 
 pub(crate) mod admin_store;
-mod agent;
+pub(crate) mod agent;
 mod audit;
 mod balancer;
 pub(crate) mod connection;

@@ -6,10 +6,15 @@ use std::{
     path::Path,
 };
 
+use lockkeeper_api::agent::AgentStatusDoc;
 use lockkeeper_config::load_config;
 use lockkeeper_core::text::sanitize_to_one_line;
 use lockkeeper_doctor::{UnattendedUpgradesActivity, describe_passphrase};
-use lockkeeper_host::{command::HostCommand, node, state_file};
+use lockkeeper_fleet::{
+    incidents::find_incidents,
+    problems::{Problem, ProblemKind},
+};
+use lockkeeper_host::{clock, command::HostCommand, node, state_file};
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options};
 use lockkeeper_named_files::AGENT_SERVICE;
 
@@ -27,6 +32,7 @@ use super::{
 use crate::{
     commands::{
         admin_store::ADMIN_TOKEN_FILE,
+        agent::fetch_own_machine,
         connection::{agent_control_proxy, fetch_local_agent_status},
     },
     drains::find_missing_cluster_hooks,
@@ -229,5 +235,14 @@ async fn check_for_updates() -> Result<String, CliError> {
     }
     let _ = writeln!(text, "Maintenance window: {}", status.window);
     let _ = writeln!(text, "Now: {}", sanitize_to_one_line(&status.verdict.text));
+    text.extend(mention_missing_channel(status).await);
     Ok(text)
+}
+
+async fn mention_missing_channel(status: AgentStatusDoc) -> Option<String> {
+    let fleet = fetch_own_machine(status).await?.as_fleet();
+    let incidents = find_incidents(&fleet, clock::wall_clock_now(), None);
+    let is_meant = |problem: &Problem<'_>| problem.kind == ProblemKind::NoChannel;
+    let incident = incidents.iter().find(|incident| incident.causes.iter().any(is_meant))?;
+    Some(format!("Warning: this machine {}. {}\n", incident.describe(1).first()?, incident.step))
 }

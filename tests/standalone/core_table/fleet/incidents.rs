@@ -15,7 +15,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_doctor::problems::add_incident_findings;
 use lockkeeper_fleet::{
-    incidents::{advise_on_problems, find_incidents},
+    incidents::{Incident, advise_on_problems, find_incidents},
     overview::{Fleet, FleetMachine},
     record::{NodeUpdateStatus, SecurityWait},
 };
@@ -365,5 +365,37 @@ fn a_restored_store_names_the_machine_that_it_waits_for() {
         let step = "Another a reports. If that has replaced the silent one, run as an administrator: \
             rebootctl forget old";
         assert!(told(&fleet)[0].ends_with(step), "{:?}", told(&fleet));
+    }
+}
+
+#[test]
+fn a_machine_without_a_channel_is_an_incident_only_beside_followers() {
+    type Edit = fn(&mut NodeUpdateStatus);
+    let rows: [(Edit, bool); 7] = [
+        (|_| (), true),
+        (|r| r.groups = vec!["db".into(), "web".into()], true),
+        (|r| r.groups = vec!["db".into()], false),
+        (|r| r.versions.channel = Some("alpha".into()), false),
+        (|r| r.versions.agent = "0.1.0".into(), false),
+        (|r| r.last_check = None, false),
+        (|r| (r.takes_no_slot, r.groups) = (true, Vec::new()), false),
+    ];
+    let told = |fleet: &Fleet| -> Vec<String> {
+        let tell =
+            |one: &Incident<'_>| format!("{}: {}. {}", one.headline, one.describe(1)[0], one.step);
+        find_incidents(fleet, wall(NOON), None).iter().map(tell).collect()
+    };
+    let expected = "No channel: new: takes its updates straight from the archives, but others in group web \
+        follow stable. With the address and the fingerprint from the channel's publisher, run on new: \
+        rebootctl join --channel NAME --channel-url URL --channel-root FINGERPRINT";
+    for (row, (edit, is_incident)) in rows.into_iter().enumerate() {
+        let mut alone = Fleet::default();
+        add_machine(&mut alone, "new", edit);
+        assert!(told(&alone).is_empty(), "row {row}");
+        let mut fleet = alone.clone();
+        add_machine(&mut fleet, "old", |r| r.versions.channel = Some("stable".into()));
+        assert_eq!(told(&fleet), Vec::from_iter(is_incident.then_some(expected)), "row {row}");
+        alone.other_channels = fleet.channels_by_group();
+        assert_eq!(told(&alone), told(&fleet), "row {row}");
     }
 }

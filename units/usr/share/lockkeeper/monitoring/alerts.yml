@@ -64,7 +64,7 @@ groups:
           description: "rebootctl nodes --verdict not-heard lists them."
 
       - alert: LockkeeperProblem
-        expr: lockkeeper_problem_machines{kind=~"script-stalled|rolled-back|clock|signatures|blocked",severity!="info"}
+        expr: lockkeeper_problem_machines{kind=~"script-stalled|rolled-back|clock|signatures|blocked|no-channel",severity!="info"}
         for: 5m
         labels:
           severity: warning
