@@ -14,7 +14,6 @@ use super::{
     args::SetupOptions,
     drop_in::Setting,
     files::{PlannedFile, Readers, private_temp_dir},
-    plan::SetupPlan,
 };
 use crate::{commands::admin_store::AGENT_STATE_DIR, error::CliError};
 
@@ -43,20 +42,21 @@ pub(super) fn channel_settings(
     Ok(name.into_iter().chain(urls).collect())
 }
 
-/// Reads the channel as the machine will, and adds its root to `plan` unless the machine has it.
-pub(super) async fn plan_channel(
+/// Reads the channel as the machine will, and returns the root to install, if `options` name one.
+pub(super) async fn plan_channel_root(
     options: &SetupOptions,
-    plan: &mut SetupPlan,
-) -> Result<(), CliError> {
-    let channel = plan.config.settings.channel.as_ref();
-    let Some(channel) = channel.filter(|_| options.names_channel()) else { return Ok(()) };
+    planned: &Settings,
+) -> Result<Option<PlannedFile>, CliError> {
+    let channel = planned.channel.as_ref();
+    let Some(channel) = channel.filter(|_| options.names_channel()) else { return Ok(None) };
     let Some(fingerprint) = &options.channel_root else {
         if !channel.root.exists() {
             let why = "this machine trusts no channel yet: give --channel-root, with the fingerprint \
                 from the channel's publisher";
             return Err(CliError::failed(why));
         }
-        return read_channel(channel, &channel.root).await?.map_err(CliError::from_error);
+        read_channel(channel, &channel.root).await?.map_err(CliError::from_error)?;
+        return Ok(None);
     };
     let content =
         fetch::fetch_first_root(channel, fingerprint).await.map_err(CliError::from_error)?;
@@ -71,9 +71,7 @@ pub(super) async fn plan_channel(
         Some(later) if is_root_of(channel, &channel.root).await? => later,
         _ => content,
     };
-    plan.files
-        .insert(0, PlannedFile { path: channel.root.clone(), content, readers: Readers::All });
-    Ok(())
+    Ok(Some(PlannedFile { path: channel.root.clone(), content, readers: Readers::All }))
 }
 
 /// Returns `false` if `root` is missing or damaged. Fails if it belongs to other keys: what the machine

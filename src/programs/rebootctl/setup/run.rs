@@ -21,7 +21,7 @@ use lockkeeper_named_files::AGENT_SERVICE;
 use super::{
     agent,
     args::{InitArgs, JoinArgs, SetupOptions},
-    channel::plan_channel,
+    channel::plan_channel_root,
     hub_tokens,
     install::install_if_needed,
     join::plan_join,
@@ -53,11 +53,7 @@ pub(crate) async fn run_init_command(args: InitArgs) -> Result<u8, CliError> {
         ask_for_options(&machine, &mut io::stdin().lock(), &mut io::stderr())
             .map_err(|error| error.with_note(UNCHANGED_NOTE))?
     };
-    let plan = Box::pin(async {
-        let mut plan = machine.plan(&options, SetupCommand::Init)?;
-        plan_channel(&options, &mut plan).await?;
-        Ok::<_, CliError>(plan)
-    });
+    let plan = Box::pin(plan_setup(&machine, &options, SetupCommand::Init));
     let plan = plan.await.map_err(|error| error.with_note(UNCHANGED_NOTE))?;
     Box::pin(apply_and_report(&machine, &plan, options.json)).await
 }
@@ -70,13 +66,22 @@ pub(crate) async fn run_join_command(args: JoinArgs) -> Result<u8, CliError> {
     }
     let (root, machine) = (Path::new("/"), inspect_machine().await?);
     let plan = Box::pin(async {
-        let mut plan = machine.plan(&args.options, SetupCommand::Join)?;
-        plan_channel(&args.options, &mut plan).await?;
+        let mut plan = plan_setup(&machine, &args.options, SetupCommand::Join).await?;
         plan_join(root, &args, &machine.config.settings, &mut plan).await?;
         Ok::<_, CliError>(plan)
     });
     let plan = plan.await.map_err(|error| error.with_note(UNCHANGED_NOTE))?;
     Box::pin(apply_and_report(&machine, &plan, args.options.json)).await
+}
+
+async fn plan_setup(
+    machine: &Machine<'_>,
+    options: &SetupOptions,
+    command: SetupCommand,
+) -> Result<SetupPlan, CliError> {
+    let mut plan = machine.plan(options, command)?;
+    plan.files.splice(..0, plan_channel_root(options, &plan.config.settings).await?);
+    Ok(plan)
 }
 
 fn require_root() -> Result<(), CliError> {
