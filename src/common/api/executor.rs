@@ -28,7 +28,9 @@ use lockkeeper_core::{
 use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
 use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_releases::{
-    pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport,
+    pacing::PacerResponse,
+    release_state::{ChannelNode, NodeReleaseState},
+    report::ChannelCheckReport,
 };
 use lockkeeper_selection::{
     canary::SoakedVersions,
@@ -93,6 +95,8 @@ pub struct InstalledReview {
     /// The versions of a kernel that has failed its trial outside a cycle.
     #[serde(default)]
     pub failed_kernel: Option<QuarantineEntry>,
+    /// Which releases of the channel are installed. `None` if that cannot be read.
+    pub releases: Option<NodeReleaseState>,
 }
 
 /// The reply to `FreeSpace`.

@@ -11,7 +11,7 @@ use lockkeeper_core::{
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use super::release::ReleaseUrgency;
+use super::{release::ReleaseUrgency, release_state::NodeReleaseState};
 
 /// The result of a channel check, as shown to administrators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,17 @@ pub struct ChannelCheckReport {
 }
 
 impl ChannelCheckReport {
+    /// Brings the report up to date after a cycle, which may have installed its target or rolled a release back.
+    pub fn follow_installed(&mut self, releases: &NodeReleaseState) {
+        if self.channel.is_empty() {
+            return;
+        }
+        (self.current, self.partial) = (releases.current.clone(), releases.partial.clone());
+        let is_running =
+            |target: &Version| self.partial.is_none() && self.current.as_ref() == Some(target);
+        self.target.take_if(|target| is_running(target) || releases.denied.contains(target));
+    }
+
     /// Returns whether the node may be missing a release, or cannot install the one that it is offered.
     #[must_use]
     pub fn is_stuck(&self) -> bool {

@@ -343,7 +343,10 @@ impl Agent {
     }
 
     fn handle_review(&mut self, review: InstalledReview) -> Result<(), AgentError> {
-        let InstalledReview { old_code, kernel_pin, failed_kernel } = review;
+        let InstalledReview { old_code, kernel_pin, failed_kernel, releases } = review;
+        if let Some(releases) = &releases {
+            self.notes.channel.follow_installed(releases);
+        }
         if let Some(kernel) = failed_kernel {
             review::quarantine_in_background(kernel, None, &self.snapshots.borrow(), &self.sender);
         }

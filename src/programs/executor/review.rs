@@ -21,6 +21,7 @@ pub(crate) async fn review_installed(context: &ExecutorContext) -> Result<Instal
         failed_kernel: or_dbus_failed_error(
             kernel_trial::find_unattended_failure(&context.layout).await,
         )?,
+        releases: or_dbus_failed_error(context.channel.load_release_history()).ok(),
     })
 }
 
