@@ -385,6 +385,9 @@ interface! {
     fn find_callers as "Callers"(limit_secs: u64) -> Json<Callers>;
     /// Returns the executor's stored state about channel releases, and what else decides the node's release.
     fn channel_release_state as "Releases"() -> Json<ChannelNode>;
+    /// Verifies the channel's metadata again, just before `plan` is installed. Returns the reason if the channel
+    /// has withdrawn the release that the last check allowed.
+    fn reread_channel(plan: &str) -> Json<Option<String>>;
     /// Returns the updates that failed on this machine and are not retried.
     fn list_denied_updates as "Denied"() -> Json<DeniedUpdates>;
     /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids

@@ -11,6 +11,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    pacing::PacerResponse,
     pins::{ContainerImagePin, ImagePinPolicy},
     release::NodeSystem,
 };
@@ -122,6 +123,21 @@ impl NodeReleaseState {
         self.images = images.map(|pins| pins.iter().map(pinned).collect());
         self.allowed = allowed;
         *self != before
+    }
+
+    /// Returns the condition that holds back all releases but the one that the last check allowed.
+    #[must_use]
+    pub fn only_allowed(&self) -> PacerResponse {
+        PacerResponse {
+            versions: self.allowed.iter().cloned().collect(),
+            ..PacerResponse::default()
+        }
+    }
+
+    /// Returns whether the allowed release is older than the installed one, as after a recall.
+    #[must_use]
+    pub fn is_going_back(&self) -> bool {
+        self.allowed.is_some() && (self.allowed < self.current || self.allowed < self.partial)
     }
 
     /// Records that the channel was verified at `now`, with signatures valid until `until`. Returns

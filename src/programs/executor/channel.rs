@@ -178,11 +178,7 @@ pub async fn evaluate_channel(
     let unanswered_pacer = channel.pacer().filter(|_| paced.is_none());
     // Without a response from the pacing server, consider only the previously allowed release. The
     // channel may have recalled that release since.
-    let previously_allowed = || PacerResponse {
-        versions: memory.allowed.iter().cloned().collect(),
-        ..PacerResponse::default()
-    };
-    let paced = paced.or_else(|| unanswered_pacer.as_ref().map(|_| previously_allowed()));
+    let paced = paced.or_else(|| unanswered_pacer.as_ref().map(|_| memory.only_allowed()));
     let system = node_system(layout).await?;
     let node = ChannelNodeFacts {
         system: Some(system.clone()),

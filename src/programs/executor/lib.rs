@@ -34,4 +34,5 @@ pub mod workloads;
 
 mod calls;
 mod conversions;
+pub mod withdrawal;
 mod work_lock;

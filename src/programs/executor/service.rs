@@ -55,7 +55,7 @@ use super::{
     },
     quarantine,
     reboot::{heartbeat, kernel_trial, request, soft, stale},
-    review, update_check,
+    review, update_check, withdrawal,
     workloads::{
         checks, failed_units, late_failures, losses, outlook, record, record_file, restore,
         retry_facts, verify,
@@ -116,6 +116,16 @@ impl ExecutorMethods for AuthorizedCall {
             rollout_id: node::rollout_id().ok(),
             system: channel::node_system(&self.context.layout).await.ok(),
         })
+    }
+
+    async fn reread_channel(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
+        let plan = parse_optional_plan_id(plan)?;
+        let _guard = self.packages_lock.preempt().await;
+        let Some(channel) = self.load_settings()?.channel else { return json_reply(&None) };
+        let (layout, dirs) = (&self.context.layout, &self.context.channel);
+        let node = or_dbus_failed_error(node::rollout_id())?;
+        let reason = withdrawal::find_withdrawal(layout, dirs, &channel, node, plan.as_ref());
+        json_reply(&or_dbus_failed_error(Box::pin(reason).await)?)
     }
 
     /// Takes no lock, because listing denied updates changes nothing.

@@ -10,9 +10,10 @@ use lockkeeper_config::{
     settings::{ChannelSettings, PacingServer},
 };
 use lockkeeper_core::{
-    cycle::event::RecheckHint,
+    change::ChangeKind,
+    cycle::{event::RecheckHint, state::Job},
     error::format_error_chain,
-    packages::plan::{Plan, SystemImage},
+    packages::plan::{Plan, PlanId, SystemImage},
 };
 use lockkeeper_download::{
     DownloadError, PacingServerError, fetch,
@@ -25,13 +26,16 @@ use lockkeeper_releases::{
     choose::{ChannelNodeFacts, ReleaseDirection},
     index::ChunkIndex,
     pacing::PacerResponse,
-    release_state::ChannelNode,
+    release_state::{ChannelNode, NodeReleaseState},
     report::ChannelCheckReport,
 };
 use tracing::warn;
 
 use super::{context::EffectContext, error::EffectError};
-use crate::executor_calls::quick_query;
+use crate::executor_calls::{none_if_unknown_method, quick_query};
+
+/// How long a machine keeps its slot to read the channel again. It is enough to give up on several mirrors.
+const REREAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Downloads this node's channel metadata into the spool directory, if the node follows a channel.
 /// A failed download leaves the spool unchanged. If a pacing server (Omaha or Cincinnati) is
@@ -41,11 +45,7 @@ pub(super) async fn fetch_channel_if_followed(
     executor: &ExecutorProxy<'_>,
 ) -> Result<Option<PacerResponse>, EffectError> {
     let Some(channel) = &context.settings.channel else { return Ok(None) };
-    let ChannelNode { releases, rollout_id, system } =
-        quick_query(executor.channel_release_state()).await?;
-    let id = rollout_id.unwrap_or_else(|| context.node.clone());
-    let node = ChannelNodeFacts::from_release_state(&releases, id, channel.within.clone(), None)?;
-    let node = ChannelNodeFacts { system, ..node };
+    let (node, _) = query_node_facts(context, executor, channel).await?;
     let fetched = fetch_release_metadata(context, channel, &node).await?;
     let Some(pacer) = &channel.pacer() else { return Ok(None) };
     // The pacing server may count the nodes that it allows to update, so request an update only if
@@ -68,6 +68,56 @@ pub(super) async fn fetch_channel_if_followed(
         .await?;
     }
     Ok(Some(next))
+}
+
+async fn query_node_facts(
+    context: &EffectContext,
+    executor: &ExecutorProxy<'_>,
+    channel: &ChannelSettings,
+) -> Result<(ChannelNodeFacts, NodeReleaseState), EffectError> {
+    let ChannelNode { releases, rollout_id, system } =
+        quick_query(executor.channel_release_state()).await?;
+    let id = rollout_id.unwrap_or_else(|| context.node.clone());
+    let node = ChannelNodeFacts::from_release_state(&releases, id, channel.within.clone(), None)?;
+    Ok((ChannelNodeFacts { system, ..node }, releases))
+}
+
+/// Reads the channel again while the slot is held, and returns the reason if `job` must not install its release.
+///
+/// A release waits while the channel cannot be read, because the release itself may have broken the way there on
+/// other machines. An administrator's `--now`, the repair of a failed machine and going back do not wait.
+pub(super) async fn find_withdrawal(
+    context: &EffectContext,
+    job: &Job,
+) -> Result<Option<String>, EffectError> {
+    let channel = context.settings.channel.as_ref().filter(|_| !job.is_rollback());
+    let Some(channel) = channel else { return Ok(None) };
+    let executor = context.executor_proxy().await?;
+    let (node, releases) = query_node_facts(context, &executor, channel).await?;
+    let installs_release = job.system_plan().is_some()
+        || (job.plan.is_some()
+            && job.kind == ChangeKind::ContainerImages
+            && releases.images.is_some());
+    // Pinned images may follow another job in its slot. The executor then refuses those that are withdrawn.
+    if !installs_release && releases.images.is_none() {
+        return Ok(None);
+    }
+    let read = async {
+        let node = ChannelNodeFacts { pacing: Some(releases.only_allowed()), ..node };
+        fetch_release_metadata(context, channel, &node).await?;
+        let plan = job.system_plan().map_or("", PlanId::as_str);
+        let answer = none_if_unknown_method(quick_query(executor.reread_channel(plan)).await)?;
+        Ok::<_, EffectError>(answer.flatten())
+    };
+    let why = match tokio::time::timeout(REREAD_TIMEOUT, Box::pin(read)).await {
+        Ok(Ok(withdrawal)) => return Ok(withdrawal.filter(|_| installs_release)),
+        Ok(Err(error)) => format_error_chain(&error),
+        Err(_) => format!("no answer within {} s", REREAD_TIMEOUT.as_secs()),
+    };
+    let why = format!("{} cannot be read, so a recall would go unnoticed: {why}", channel.name);
+    warn!("{why}");
+    let is_urgent = job.immediate || job.recovers_from.is_some() || releases.is_going_back();
+    Ok((installs_release && !is_urgent).then_some(why))
 }
 
 /// Asks the pacing server which releases this node may install next.

@@ -32,6 +32,7 @@ use lockkeeper_workloads::remote_commands::Callers;
 use tracing::{info, warn};
 
 use super::{
+    channel,
     context::{
         APPLY_AT_BOOT_TIMEOUT, EffectContext, EffectResult, ensure_lock_slot_held,
         ensure_node_record_published,
@@ -121,6 +122,10 @@ pub(super) async fn check_blockers_holding_lock(
             if let Some(why) = recovery_halt_reason(&views) {
                 return Err(LockStoreError::Unreachable { message: why.to_owned() }.into());
             }
+        }
+        if let Some(why) = Box::pin(channel::find_withdrawal(&context, job)).await? {
+            let evidence = Evidence::Yes { reasons: vec![why] };
+            blockers.push(BlockerProbeResult::new(CycleBlockerKind::Plan, evidence));
         }
         // Check the plan again: a download that has just finished may have replaced it.
         blockers.push(check_executor_refusal(&context, job).await);
