@@ -50,11 +50,8 @@ def scenario(lab: Lab) -> None:
 
     admin(origin, "init")
     admin(origin, "publish", "/srv/www/channel")
-    for node, channel in zip(nodes, ["alpha", "beta", "stable", "stable"], strict=True):
-        node.write(ROOT, origin.path("/root/fleet/public/metadata/1.root.json").read_text(encoding="utf-8"))
-        config = CONFIG.format(channel=channel, origin=origin.address, mirror=mirror.address)
-        node.write("/etc/lockkeeper/conf.d/channel.toml", config)
-        lab.configure(node)
+    each(nodes, lab.configure)
+    follow(nodes, origin, mirror)
     lab.offer("2.0", SET)
     until("nothing is taken without a release", lambda: all(kept_by_release(node) for node in nodes), 60, 0.3)
     assert all(on(node, "1.0", SET) for node in nodes)
@@ -102,6 +99,46 @@ def scenario(lab: Lab) -> None:
     parts = [line for line in log.splitlines() if "release-3.0.0.json" in line and '" 206 ' in line]
     assert parts, f"nobody has gone on in the middle:\n{log}"
     lab.say(parts[0])
+
+
+def follow(nodes: list[Node], origin: Node, mirror: Node) -> None:
+    """Each node follows its channel by one command. The last is an incident until then, and makes mistakes."""
+    *others, last = nodes
+    urls = [f"--channel-url=http://{server.address}/channel" for server in (origin, mirror)]
+    root = "--channel-root=" + origin.script("sha256sum /srv/www/channel/metadata/1.root.json")
+    for node, command, channel in zip(others, ["init", "join", "join"], ["alpha", "stable", "stable"], strict=True):
+        node.run("rebootctl", command, f"--channel={channel}", *urls, root)
+    assert "channel:  beta at " in others[1].run("rebootctl", "join", "--channel=beta").stdout
+
+    def is_incident() -> bool:
+        return "No channel: web-2" in others[0].run("rebootctl", "doctor", check=False).stdout
+
+    until("the machine without a channel is an incident", is_incident, 60, 0.3)
+    assert "No channel" in last.script("script -qec 'rebootctl status' /dev/null")
+    assert "Warning: this machine takes its updates straight" in last.run("rebootctl", "join", "--group=default").stdout
+    refuses(last, "does not match the fingerprint", "--channel=stable", *urls, "--channel-root=" + "0" * 64)
+    refuses(last, "available channels: alpha, beta, stable", "--channel=stabel", *urls, root)
+    refuses(last, "give --channel-root", "--channel=stable", *urls)
+
+    origin.script("mkdir /root/other && cd /root/other && rebootctl channel init && rebootctl channel publish /srv/www/other")
+    other = "--channel-root=" + origin.script("sha256sum /srv/www/other/metadata/1.root.json")
+    last.run("rebootctl", "join", "--channel=stable", f"--channel-url=http://{origin.address}/other", other)
+    refuses(last, "trusts a channel with other keys", *urls, root)
+    last.path(ROOT).unlink()
+    way_out = refuses(last, "trusts a channel with other keys", *urls, root).split("repeat the command: ")[1]
+    last.script(way_out.removesuffix(" (nothing was changed)"))
+    last.run("rebootctl", "join", *urls, root)
+    assert last.run("rebootctl", "join", "--channel=stable", *urls, root).stdout.startswith("Nothing had to be changed")
+    until("the incident has ended", lambda: not is_incident(), 60, 0.3)
+
+
+def refuses(node: Node, why: str, *options: str) -> str:
+    """Returns the message of a `join` that must fail, and change nothing."""
+    files = "find /etc/lockkeeper -type f | sort | xargs sha256sum"
+    before, done = node.script(files), node.run("rebootctl", "join", *options, check=False)
+    assert done.returncode == 1 and why in done.stderr and node.script(files) == before, done
+    return done.stderr.strip()
+
 
 def admin(origin: Node, *args: str) -> str:
     """The admin of the channel, in its folder."""
