@@ -79,11 +79,14 @@ pub(crate) fn listed_files(targets: &Targets) -> impl Iterator<Item = String> {
         .map(|(name, target)| target_path(&encode_hex(&target.hashes.sha256), name.resolved()))
 }
 
-/// Returns whether a file is a snapshot, targets metadata or a target, by its name.
+/// Returns whether a file is a snapshot, targets metadata, a target, or left by an interrupted write, by its name.
 pub(crate) fn is_managed(file: &str) -> bool {
     let is_target = digest_in_name(file).is_some()
         && file.strip_prefix("targets/").is_some_and(is_path_and_url_safe_name);
-    is_target || ["snapshot", "targets"].iter().any(|role| metadata_number(file, role).is_some())
+    let is_partial = file.contains("/.") && file.strip_suffix(".new").is_some();
+    is_target
+        || is_partial
+        || ["snapshot", "targets"].iter().any(|role| metadata_number(file, role).is_some())
 }
 
 async fn read_signed<T: DeserializeOwned>(

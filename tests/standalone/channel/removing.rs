@@ -62,13 +62,16 @@ async fn removed_releases_are_deleted_everywhere_once_their_signatures_have_expi
     assert_eq!(copies.each_ref().map(|copy| count_files(copy, ".data")), [5; 3]);
 
     run_ok(dir, &["refresh"]).await;
+    for copy in &copies {
+        fs::write(copy.join("metadata/.99.targets.json.new"), "cut off by a power cut").unwrap();
+    }
     let later = clock::wall_clock_now() + AFTER_THE_SIGNATURES;
     publish_channel(dir, target, later).await.unwrap();
     clean_directory(&dir.join("mirror"), later).await.unwrap();
     for copy in &copies {
-        let counts = [".data", ".targets.json", "channel-stable.json"]
+        let counts = [".data", ".targets.json", "channel-stable.json", ".new"]
             .map(|ending| count_files(copy, ending));
-        assert_eq!(counts, [3, 1, 1], "{}", copy.display());
+        assert_eq!(counts, [3, 1, 1, 0], "{}", copy.display());
         run_ok(dir, &["verify", copy.to_str().unwrap(), "--root", root]).await;
     }
     assert!(www.join("targets/index.html").exists());
