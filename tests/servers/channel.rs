@@ -85,7 +85,8 @@ async fn channel_with_package() -> (TempDir, PackageChange) {
     let sha256 = sha256_hex_of_reader(&mut bytes.as_slice(), |_| Ok(())).unwrap();
     let [name, arch, version] = ["g++", "all", "1"].map(str::to_owned);
     let package = ReleasePackage { name, arch, version, sha256, size: PACKAGE_SIZE };
-    publisher.keep_package(&package, &dir.path().join("deb")).unwrap();
+    let name = lockkeeper_channel::names::package_file_name(&package.name, &package.sha256);
+    publisher.keep_file(&name, &package.sha256, &dir.path().join("deb")).unwrap();
     publisher.commit(now).await.unwrap();
     let ReleasePackage { name, arch, version: to, sha256, size } = package;
     (

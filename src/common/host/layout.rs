@@ -11,6 +11,9 @@ pub const EXECUTOR_STATE_DIR: &str = "/var/lib/lockkeeper-executor";
 /// The directory in which the initrd records the state of an image slot's boot.
 pub const SLOT_RUNTIME_DIR: &str = "run/lockkeeper-slots";
 
+/// The name of [`SystemPathLayout::carried_indexes_dir`].
+pub const CARRIED_INDEXES_DIR: &str = "carried-indexes";
+
 /// The executor's state directory is a symlink, typically because it was moved to another disk.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -159,6 +162,12 @@ impl SystemPathLayout {
     #[must_use]
     pub fn channel_packages_dir(&self) -> PathBuf {
         self.state.join("channel-packages")
+    }
+
+    /// Returns the directory with the archives' signed indexes that a channel's release carries.
+    #[must_use]
+    pub fn carried_indexes_dir(&self) -> PathBuf {
+        self.state.join(CARRIED_INDEXES_DIR)
     }
 
     /// Returns the directory for dnf's repository metadata and log.

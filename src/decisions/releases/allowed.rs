@@ -1,12 +1,13 @@
 //! Determines which package versions a channel's release allows on a node. The package selection
 //! rules reject all other versions.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use super::{
     archive::AptArchive,
     choose::ReleaseDirection,
     release::{NodeSystem, Release, ReleasePackage},
+    signed_index::KeptPackages,
 };
 
 /// Architecture names of architecture-independent packages, which count as native once installed.
@@ -71,8 +72,7 @@ pub struct AllowedPackages {
     direction: ReleaseDirection,
     /// Archives that provide the packages, in addition to the node's configured sources.
     pub archives: Vec<AptArchive>,
-    /// The apt index of the packages, if the channel keeps their files.
-    pub kept_index: Option<Arc<str>>,
+    pub kept: KeptPackages,
 }
 
 impl AllowedPackages {
@@ -104,7 +104,7 @@ impl AllowedPackages {
                 .cloned(),
             direction,
             archives: set.archives.clone(),
-            kept_index: None,
+            kept: KeptPackages::None,
         }
     }
 
@@ -118,7 +118,7 @@ impl AllowedPackages {
             missing_variant: None,
             direction: ReleaseDirection::Forward,
             archives: Vec::new(),
-            kept_index: None,
+            kept: KeptPackages::None,
         }
     }
 

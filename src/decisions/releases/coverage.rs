@@ -17,6 +17,7 @@ use lockkeeper_core::{
 use super::{
     allowed::{AllowedPackages, ReleaseVersionMismatch},
     choose::ReleaseDirection,
+    signed_index::KeptPackages,
 };
 
 /// The maximum number of packages that a verdict names.
@@ -80,9 +81,14 @@ impl AllowedPackages {
             missing.iter().map(|(mismatch, kept)| self.describe_missing(mismatch, *kept)).collect();
         let incomplete = (!missing.is_empty() && !awaits_canary).then(|| {
             let named = missing[..missing.len().min(MAX_NAMED_PACKAGES)].join("; ");
-            let remedy = match self.kept_index {
-                None => "; only a release made with --keep-packages outlasts the archives",
-                Some(_) => "",
+            let remedy = match self.kept {
+                KeptPackages::None => {
+                    "; only a release made with --keep-packages outlasts the archives"
+                }
+                KeptPackages::Untrusted => {
+                    "; the channel keeps copies, but only its release key vouches for them"
+                }
+                KeptPackages::ByReleaseKey(_) | KeptPackages::ByArchives(_) => "",
             };
             let text = format!(
                 "{} is not installed, because {} of its packages cannot be: {named}{remedy}",
@@ -111,8 +117,11 @@ impl AllowedPackages {
             None if is_newer(mismatch) && !self.requires_downgrade() => {
                 "it would be a downgrade, which needs `recall --back-to`"
             }
-            None if self.kept_index.is_some() => "apt does not choose it",
-            None => "no archive has it",
+            None => match self.kept {
+                KeptPackages::ByReleaseKey(_) => "apt does not choose it",
+                KeptPackages::ByArchives(_) => "none of this machine's archives has signed it",
+                KeptPackages::None | KeptPackages::Untrusted => "no archive has it",
+            },
         };
         format!("{package} {} ({why})", wanted.version)
     }
@@ -131,8 +140,9 @@ impl AllowedPackages {
             .collect();
         (!waiting.is_empty()).then(|| {
             let text = format!(
-                "{} not in {}, {} of them with updates ({} security): {}; give the publisher the \
-                 output of `rebootctl channel set` from an updated machine like this one",
+                "{} not in {}, {} of them with updates ({} security): {}; a channel's timer puts them \
+                 into its next release; without one, give the publisher the output of \
+                 `rebootctl channel set` from an updated machine like this one",
                 counted_with_verb(
                     installed.keys().filter(|package| is_unlisted(package)).count(),
                     "installed package",

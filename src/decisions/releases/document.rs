@@ -53,6 +53,8 @@ pub enum InvalidDocumentValue {
     TooManyPackages { system: String, limit: usize },
     #[error("the set for {system} has more than {limit} archives")]
     TooManyArchives { system: String, limit: usize },
+    #[error("the signed indexes for {system} are too many, or one has an invalid name")]
+    SignedIndexes { system: String },
     #[error("{package} is listed twice for {system}")]
     DuplicatePackage { package: String, system: String },
     #[error("{text:?} is not a valid package {field}")]

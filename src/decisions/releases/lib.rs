@@ -22,6 +22,7 @@ pub mod index;
 pub mod listing;
 pub mod omaha;
 pub mod pacing;
+pub mod package_index;
 pub mod pins;
 pub(crate) mod recall;
 pub mod release;
@@ -29,7 +30,9 @@ pub mod release_state;
 pub mod report;
 pub mod retention;
 pub mod rollout;
+pub mod routine_report;
 pub mod sets;
 pub mod signatures;
+pub mod signed_index;
 
 pub use document::{ChannelDocumentError, InvalidDocumentValue, InvalidSystemImage};

@@ -1,7 +1,10 @@
 //! A release: the signed document that lists the exact packages and images that nodes of each
 //! distribution and architecture should run.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use jiff::Timestamp;
 use lockkeeper_core::{digest::is_sha256, packages::plan::SystemImage};
@@ -14,6 +17,7 @@ use super::{
         self, ChannelDocumentError, InvalidDocumentValue, InvalidSystemImage, UnknownFields,
     },
     pins::{self, ContainerImagePin},
+    signed_index::{MAX_SIGNED_INDEXES, SignedIndex},
 };
 
 /// The schema version of [`Release`].
@@ -71,6 +75,9 @@ pub struct Release {
     /// unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<Vec<ContainerImagePin>>,
+    /// The archives' indexes that list the packages, by [the name of a set](ReleaseSystemSet::system_name).
+    #[serde(rename = "x-signed-indexes", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signed_indexes: BTreeMap<String, Vec<SignedIndex>>,
     #[serde(flatten)]
     unknown_fields: UnknownFields,
 }
@@ -149,6 +156,7 @@ impl Release {
             urgency: ReleaseUrgency::default(),
             sets,
             images: None,
+            signed_indexes: BTreeMap::new(),
             unknown_fields: UnknownFields::new(),
         }
     }
@@ -174,6 +182,11 @@ impl Release {
             set.validate()?;
             if !systems.insert((&set.distribution, &set.codename, &set.arch)) {
                 return Err(InvalidDocumentValue::DuplicateSet { system: set.system_name() });
+            }
+        }
+        for (system, indexes) in &self.signed_indexes {
+            if indexes.len() > MAX_SIGNED_INDEXES || !indexes.iter().all(SignedIndex::is_valid) {
+                return Err(InvalidDocumentValue::SignedIndexes { system: system.clone() });
             }
         }
         let images = self.images.as_deref().unwrap_or_default();

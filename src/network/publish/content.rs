@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use lockkeeper_channel::names::{
     channel_listing_file_name, channel_of_listing_file, chunk_data_file_name,
     chunk_index_file_name, is_release_content, package_file_name, package_index_file_name,
-    release_file_name,
+    release_file_name, signed_index_file_name,
 };
 use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_host::digest;
@@ -19,6 +19,7 @@ use lockkeeper_releases::{
     listing::ChannelListing,
     release::{Release, ReleasePackage, ReleaseSystemSet, validate_image_version_and_size},
     signatures::SignatureLifetimes,
+    signed_index::SignedIndex,
 };
 use semver::Version;
 use serde::Serialize;
@@ -200,16 +201,28 @@ impl ChannelPublisher {
         file.metadata().is_ok_and(|metadata| metadata.len() == package.size).then_some(file)
     }
 
-    /// Verifies a downloaded package and moves it into the channel.
-    pub fn keep_package(&mut self, package: &ReleasePackage, file: &Path) -> PublishResult<()> {
-        if sha256_of_file(file)? != package.sha256 {
-            return Err(PublishError::WrongPackage(package.name.clone()));
+    /// Returns whether the channel has the file `name`.
+    #[must_use]
+    pub fn keeps_file(&self, name: &str) -> bool {
+        self.target_file(name).is_some_and(|file| file.exists())
+    }
+
+    /// Verifies a downloaded file, and puts it into the channel as `name`.
+    pub fn keep_file(&mut self, name: &str, sha256: &str, file: &Path) -> PublishResult<()> {
+        if sha256_of_file(file)? != sha256 {
+            return Err(PublishError::WrongPackage(name.to_owned()));
         }
-        self.place_tuf_target(
-            package_file_name(&package.name, &package.sha256),
-            file,
-            &package.sha256,
-        )
+        self.place_tuf_target(name.to_owned(), file, sha256)
+    }
+
+    /// Returns the apt index of a set, if the channel keeps its packages.
+    pub fn package_index(
+        &self,
+        version: &Version,
+        set: &ReleaseSystemSet,
+    ) -> PublishResult<Option<String>> {
+        let index = self.read_tuf_target(&package_index_file_name(version, set))?;
+        Ok(index.map(|index| String::from_utf8_lossy(&index).into_owned()))
     }
 
     /// Adds the apt index of a set, which tells nodes that the channel keeps its packages.
@@ -238,6 +251,10 @@ impl ChannelPublisher {
             needed.insert(release_file_name(version));
             let release = self.find_release(version);
             is_all_known &= release.is_ok();
+            let signed =
+                release.iter().flatten().flat_map(|release| release.signed_indexes.values());
+            let signed = signed.flatten().flat_map(SignedIndex::files);
+            needed.extend(signed.map(|(_, sha256)| signed_index_file_name(sha256)));
             for set in release.iter().flatten().flat_map(|release| &release.sets) {
                 let images = set.image.iter();
                 needed.extend(

@@ -9,7 +9,10 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_channel::{
-    metadata::{CurrentMetadata, LIFETIME_FIELD, MetadataReadError, list_channel_files},
+    metadata::{
+        CurrentMetadata, LIFETIME_FIELD, MetadataReadError, has_online_release_key,
+        list_channel_files,
+    },
     names::{metadata_number, target_path},
 };
 use lockkeeper_core::digest::encode_hex;
@@ -20,7 +23,7 @@ use lockkeeper_releases::{
 };
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
-use tough::schema::{KeyHolder, Root, Signed, Snapshot, Targets, Timestamp as Freshness};
+use tough::schema::{KeyHolder, RoleType, Root, Signed, Snapshot, Targets, Timestamp as Freshness};
 
 use crate::{
     error::{PublishError, PublishResult},
@@ -137,6 +140,20 @@ impl ChannelPublisher {
     /// Changes how long the next signatures of a key are valid.
     pub const fn set_lifetime(&mut self, role: SigningKeyRole, lifetime: std::time::Duration) {
         *self.lifetimes.of_role(role) = lifetime;
+    }
+
+    /// Returns whether the root tells nodes that the release key is online.
+    #[must_use]
+    pub fn is_release_key_online(&self) -> bool {
+        has_online_release_key(&self.root.signed)
+    }
+
+    /// Returns whether a root key is in the directory.
+    #[must_use]
+    pub fn has_root_key(&self) -> bool {
+        let roots = signers::count_role_keys(&self.root.signed, RoleType::Root);
+        let paths = SigningKeyDirectory::new(&self.dir).key_paths(SigningKeyRole::Root, roots);
+        paths.iter().any(|path| path.exists())
     }
 
     /// Returns the committed signatures.

@@ -48,8 +48,12 @@ impl ChannelPublisher {
         next["version"] = json!(version);
         next["expires"] = json!(format_tuf_time(now + self.lifetimes.root));
         next[LIFETIME_FIELD] = json!(self.lifetimes.root.as_secs());
+        let before = next.clone();
+        keys.declare_online_release_key(&mut next);
+        // Earlier roots let their release key vouch for packages, and machines that join later start from those.
+        let is_retired = next != before && !replace.contains(&SigningKeyRole::Release);
         let mut new_signers = signers.clone();
-        for key_role in replace {
+        for key_role in replace.iter().chain(is_retired.then_some(&SigningKeyRole::Release)) {
             let new_keys = keys.generate_pending_keys(*key_role, roots)?;
             let threshold = match key_role {
                 SigningKeyRole::Root => root_signature_threshold(&old),

@@ -8,9 +8,9 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_channel::metadata::LIFETIME_FIELD;
+use lockkeeper_channel::metadata::{LIFETIME_FIELD, ONLINE_RELEASE_KEY_FIELD};
 use lockkeeper_core::{digest::encode_hex, error::format_error_chain};
-use lockkeeper_releases::signatures::SigningKeyRole;
+use lockkeeper_releases::{routine_report::ROUTINE_SETTINGS_FILE, signatures::SigningKeyRole};
 use serde_json::{Map, Value, json};
 use tough::schema::{RoleType, Root};
 
@@ -54,6 +54,13 @@ impl SigningKeyDirectory {
 
     pub fn trusted_root_path(&self) -> PathBuf {
         self.0.join("1.root.json")
+    }
+
+    /// Has `root` say that the release key is online, if the directory is set up for the timer.
+    pub(super) fn declare_online_release_key(&self, root: &mut Value) {
+        if self.0.with_file_name(ROUTINE_SETTINGS_FILE).exists() {
+            root[ONLINE_RELEASE_KEY_FIELD] = json!(true);
+        }
     }
 
     /// Returns the paths of a role's key files. `roots` is the number of root keys, whose files may
@@ -141,6 +148,7 @@ pub(super) fn build_initial_root_metadata(
         "_type": "root", "spec_version": TUF_SPEC_VERSION, "version": 1, "expires": format_tuf_time(now + lifetime),
         LIFETIME_FIELD: lifetime.as_secs(),        "consistent_snapshot": true, "keys": Map::new(), "roles": Map::new(),
     });
+    keys.declare_online_release_key(&mut root);
     assign_role_keys(&mut root, SigningKeyRole::Root, roots, threshold)?;
     for (key_role, path) in [
         (SigningKeyRole::Release, keys.release_key_path()),

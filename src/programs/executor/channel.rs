@@ -40,6 +40,7 @@ use lockkeeper_releases::{
         NodeReleaseState, PlanSourceRelease, RELEASE_STATE_SCHEMA_VERSION, RollbackTiming,
     },
     report::ChannelCheckReport,
+    signed_index::KeptPackages,
 };
 use semver::Version;
 
@@ -198,12 +199,12 @@ pub async fn evaluate_channel(
     let ChannelCheckResult {
         release,
         direction,
-        package_index,
+        kept,
+        channel: verified,
         recalled,
         lasting_hold,
         valid_until: until,
         mut report,
-        ..
     } = match selection {
         Ok(look) => look,
         Err(error) if error.kind == ChannelErrorKind::Expired => {
@@ -221,11 +222,26 @@ pub async fn evaluate_channel(
     let no_release = format!("{name} has no release for this machine");
     let lasting_hold = lasting_hold
         .or_else(|| (release.is_none() && report.held.is_empty()).then(|| no_release.clone()));
+    // An archive of the release's choice could be signed by any key on this machine's disk.
+    let needs_offline_key = |release: &Release| {
+        let mut sets = release.sets_usable_on_system(&system);
+        sets.any(|set| set.image.is_some() || !set.archives.is_empty())
+    };
     let mut allowed = match &release {
+        Some(release) if verified.is_release_key_online() && needs_offline_key(release) => {
+            AllowedPackages::nothing(format!(
+                "release {} has a system image or archives of its own, for which the online key of \
+                 this channel cannot vouch",
+                release.version
+            ))
+        }
         Some(release) => AllowedPackages::from_release(name, release, &system, direction),
         None => AllowedPackages::nothing(report.held.first().cloned().unwrap_or(no_release)),
     };
-    allowed.kept_index = package_index.filter(|_| channel.trust_packages).map(Into::into);
+    allowed.kept = match kept {
+        KeptPackages::ByReleaseKey(_) if !channel.trust_packages => KeptPackages::Untrusted,
+        kept => kept,
+    };
     let release = release.filter(|_| allowed.blocked_reason().is_none());
     if let Some(why) = allowed.blocked_reason()
         && !report.held.iter().any(|held| held == why)

@@ -11,26 +11,24 @@ use std::{
 use lockkeeper_core::{digest::encode_hex, packages::plan::PackageChange};
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 use lockkeeper_packages::durable;
-use lockkeeper_releases::release::ReleasePackage;
+use lockkeeper_releases::{
+    package_index::{INDEX_FIELDS, kept_file_fields},
+    release::ReleasePackage,
+};
 use sha2::{Digest, Sha256};
 
 use super::{AptError, apt_get, control, repository};
 
-/// The control fields that apt needs to resolve an upgrade.
-const INDEX_FIELDS: &str = "Package Source Version Architecture Architecture-Variant Multi-Arch Essential \
-    Protected Important Priority Section Installed-Size Provides Pre-Depends Depends Recommends Suggests \
-    Enhances Conflicts Breaks Replaces";
-
-/// Downloads each package from its URL to a file with apt's own downloader, which knows this machine's proxies and
+/// Downloads each SHA-256 from its URL to a file with apt's own downloader, which knows this machine's proxies and
 /// credentials, and verifies the digests.
-pub async fn download_files(files: &[(&ReleasePackage, &str, PathBuf)]) -> Result<(), AptError> {
+pub async fn download_files(files: &[(&str, &str, PathBuf)]) -> Result<(), AptError> {
     let mut download =
         HostCommand::new("/usr/lib/apt/apt-helper").args(["-qq", "download-file"]).with_network();
-    for (package, url, file) in files {
+    for (sha256, url, file) in files {
         // For `file:`, apt would make a link.
         let url =
             url.strip_prefix("file:").map_or((*url).to_owned(), |path| format!("copy:{path}"));
-        download = download.arg(url).arg(file).arg(format!("SHA256:{}", package.sha256));
+        download = download.arg(url).arg(file).arg(format!("SHA256:{sha256}"));
     }
     apt_get::run_apt(download, "downloading").await.map(drop)
 }
@@ -38,13 +36,13 @@ pub async fn download_files(files: &[(&ReleasePackage, &str, PathBuf)]) -> Resul
 /// Returns the index entry of `package`, whose verified file is `deb`.
 pub async fn index_entry(deb: &Path, package: &ReleasePackage) -> Result<String, AptError> {
     let fields = HostCommand::new("dpkg-deb").arg("--field").arg("--").arg(deb);
-    let fields = fields.args(INDEX_FIELDS.split_whitespace()).output().await?;
-    let ReleasePackage { name, arch, version, sha256, size } = package;
+    let fields = fields.args(INDEX_FIELDS).output().await?;
+    let ReleasePackage { name, arch, version, .. } = package;
     if control::stanza_name_arch_version(&fields) != Some((name, arch, version)) {
         let message = format!("the file of {name} {version} contains another package");
         return Err(AptError::Failed { operation: "indexing", message });
     }
-    Ok(format!("{}\nFilename: {sha256}.deb\nSize: {size}\nSHA256: {sha256}\n\n", fields.trim_end()))
+    Ok(format!("{}\n{}", fields.trim_end(), kept_file_fields(package)))
 }
 
 /// Writes the repository for `index`, deletes all others, and returns its directory.

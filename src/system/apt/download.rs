@@ -78,9 +78,17 @@ fn download_error(incoming: &Path, stderr: &str) -> AptError {
     AptError::Failed { operation: "downloading", message }
 }
 
+/// Creates a directory for [`channel_packages::download_files`], in which apt can download as its own user.
+pub fn create_download_dir(dir: &Path) -> Result<(), AptError> {
+    durable::create_dir(dir)?;
+    // Only root may do that, and only root's apt changes its user.
+    let _ = chown_to_apt_user(dir);
+    Ok(())
+}
+
 /// Makes a directory writable for `_apt`, the user that apt downloads as. Otherwise apt would
 /// download as root.
-fn chown_to_apt_user(dir: &Path) -> Result<(), AptError> {
+pub(super) fn chown_to_apt_user(dir: &Path) -> Result<(), AptError> {
     chown(dir, node::uid_of_user("_apt"), None).map_err(AptError::io("chown", dir))
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_host::layout::{CARRIED_INDEXES_DIR, SystemPathLayout};
 
 use super::{AptError, apt_get, source_entries::SourceEntry};
 
@@ -20,6 +20,8 @@ pub(super) struct IndexTarget {
     pub base_uri: String,
     /// The repository's name in apt's messages (`http://deb.example.com/debian bookworm`).
     pub name: String,
+    /// The suite as the source names it (`bookworm`).
+    pub suite: String,
     /// The common path prefix of the repository's files in the lists directory.
     pub file_prefix: String,
     /// The local path of the index, without a compression suffix.
@@ -59,6 +61,7 @@ fn parse_index_target(line: &str) -> Option<IndexTarget> {
         entry: (path.to_owned(), position.parse().ok()?),
         base_uri: without_url_credentials(base),
         name: format!("{address} {release}"),
+        suite: (*release).to_owned(),
         file_prefix: file.strip_suffix(&key.replace('/', "_")).unwrap_or(file).to_owned(),
         list: PathBuf::from(file),
     })
@@ -82,6 +85,13 @@ impl IndexTarget {
         self.base_uri.starts_with("mirror")
     }
 
+    /// Returns the repository's Release file from the last refresh, if there is one.
+    pub(crate) fn read_release_file(&self) -> Option<String> {
+        let read = |name: &&str| fs::read(format!("{}{name}", self.file_prefix)).ok();
+        let file = ["InRelease", "Release"].iter().find_map(read)?;
+        Some(String::from_utf8_lossy(&file).into_owned())
+    }
+
     /// Returns whether a line of apt's output refers to this repository.
     pub(crate) fn is_named_in(&self, line: &str) -> bool {
         let mut names = [" ", "/"].iter().map(|next| format!("{}{next}", self.name));
@@ -90,8 +100,13 @@ impl IndexTarget {
 }
 
 /// Returns the host name in a repository's URI. For a mirror list, returns all its hosts, separated
-/// by spaces.
+/// by spaces. A [carried index](super::carried_indexes) has the host of its archive.
 pub(super) fn repository_host_names(uri: &str) -> String {
+    if let ("file:", Some((_, below))) =
+        (uri.get(..5).unwrap_or(uri), uri.split_once(CARRIED_INDEXES_DIR))
+    {
+        return below.split('/').nth(2).unwrap_or_default().to_owned();
+    }
     let host = |uri: &str| {
         let (_, rest) = uri.split_once("://")?;
         let host = rest.split('/').next()?.rsplit('@').next()?;

@@ -11,8 +11,10 @@
 //!   database afterwards.
 
 pub mod apt_get;
+pub mod archive_lists;
 mod batches;
 mod broken_sources;
+mod carried_indexes;
 pub(crate) mod changelog;
 pub mod channel_packages;
 pub mod config;
@@ -73,5 +75,6 @@ pub mod ucf;
 mod unused;
 pub(crate) mod uris;
 
+pub use download::create_download_dir;
 pub use lockkeeper_packages::PackageError as AptError;
 pub use manager::Apt;

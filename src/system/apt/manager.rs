@@ -23,9 +23,11 @@ use lockkeeper_packages::{
     PackageManager, ResolvedUpdates, SelectionCriteria, TransactionRefusal, durable,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
+use lockkeeper_releases::signed_index::KeptPackages;
 
 use super::{
-    AptError, apt_get, broken_sources, changelog, channel_packages, cpu_variants, etckeeper,
+    AptError, apt_get, broken_sources, carried_indexes, changelog, channel_packages, cpu_variants,
+    etckeeper,
     footprint::{Footprint, Steps},
     installed, old_kernels, owners, pinned, reboot_flag, refresh, release_upgrade, repair,
     repository, resolve, rollback, soaking, sources, space, stage, stale_lists, statoverride,
@@ -296,14 +298,27 @@ async fn check_for_updates(
     let release_archives = request.release.iter().flat_map(|release| &release.archives);
     let saved = store.iter().flat_map(soaking::SoakingPackageStore::sources_list_lines);
     let archives: Vec<String> = release_archives.map(ToString::to_string).chain(saved).collect();
-    let kept_index = request.release.as_ref().and_then(|release| release.kept_index.as_deref());
+    let (kept_index, carried) = match request.release.as_ref().map(|release| &release.kept) {
+        Some(KeptPackages::ByReleaseKey(index)) => (Some(&**index), None),
+        Some(KeptPackages::ByArchives(carried)) => (None, Some(&**carried)),
+        _ => (None, None),
+    };
     let kept = channel_packages::set_up_repository(layout, kept_index)?;
     if let Some(dir) = &kept {
         rules.saved_packages_uri = Some(format!("file:{}", dir.display()));
     }
     let kept = kept.map(|dir| repository::sources_list_line(&dir));
-    sources::set_extra_sources(layout, kept, &archives).await?;
-    let stale = refresh::refresh_private_apt_lists(layout).await?;
+    let refresh_with = async |more: &[String]| {
+        sources::set_extra_sources(layout, kept.clone(), &[&archives, more].concat()).await?;
+        refresh::refresh_private_apt_lists(layout).await
+    };
+    let needed_before = carried_indexes::set_up_repositories(layout, carried).await?;
+    let mut stale = refresh_with(&needed_before).await?;
+    // Only the refresh shows which indexes the archives have replaced.
+    let needed = carried_indexes::set_up_repositories(layout, carried).await?;
+    if needed != needed_before {
+        stale = refresh_with(&needed).await?;
+    }
     // After the refresh, whose hooks may write pins, and before apt reads them.
     let digest_of_pins = Some(pinned::digest_of_pins(layout).await?);
     if let Some(upgrade) = release_upgrade::detect_distribution_upgrade(layout).await? {

@@ -9,7 +9,7 @@ use lockkeeper_selection::upgrade::ConfiguredArchive;
 use super::{AptError, apt_get, index_targets};
 
 /// apt's priority for installed versions. Repositories with a lower priority never provide updates.
-const INSTALLED_VERSION_PIN_PRIORITY: i32 = 100;
+pub(super) const INSTALLED_VERSION_PIN_PRIORITY: i32 = 100;
 
 /// The output of `apt-cache policy` for a set of packages, keyed by apt's name for each package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::{
 
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 use lockkeeper_packages::durable;
+use lockkeeper_releases::package_index::folded_field;
 
 use super::{AptError, program};
 
@@ -111,10 +112,33 @@ fn without_sources_list_lines(text: &str, skipped: &BTreeSet<usize>) -> String {
 /// Removes stanzas from a deb822 sources file. Stanzas are numbered from 1, and a block of only
 /// comments does not count.
 fn without_deb822_stanzas(text: &str, skipped: &BTreeSet<usize>) -> String {
+    let stanzas = deb822_stanzas(text).into_iter().enumerate();
+    let kept = stanzas.filter(|(index, _)| !skipped.contains(&(index + 1)));
+    kept.map(|(_, stanza)| stanza + "\n\n").collect()
+}
+
+fn deb822_stanzas(text: &str) -> Vec<String> {
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
     let stanzas = lines.split(|line| line.trim().is_empty()).filter(|stanza| !stanza.is_empty());
-    let kept = stanzas.enumerate().filter(|(index, _)| !skipped.contains(&(index + 1)));
-    kept.flat_map(|(_, stanza)| [stanza.join("\n"), "\n\n".to_owned()]).collect()
+    stanzas.map(|stanza| stanza.join("\n")).collect()
+}
+
+/// Returns the value of an entry's option, such as `signed-by`. Fails if the entry cannot be read.
+pub(super) fn read_source_option(
+    (file, position): &SourceEntry,
+    name: &str,
+) -> Result<Option<String>, AptError> {
+    let text = fs::read_to_string(file).map_err(AptError::io("read", Path::new(file)))?;
+    let index = position.saturating_sub(1);
+    if Path::new(file).extension().is_some_and(|end| end == "sources") {
+        let stanza = deb822_stanzas(&text).into_iter().nth(index).unwrap_or_default();
+        return Ok(folded_field(&stanza, name).map(str::to_owned));
+    }
+    let line = text.lines().nth(index).unwrap_or_default().trim_start();
+    let options = line.trim_start_matches("deb").trim_start().strip_prefix('[');
+    let options = options.and_then(|rest| rest.split(']').next()).unwrap_or_default();
+    let mut options = options.split_whitespace().filter_map(|option| option.split_once('='));
+    Ok(options.rfind(|(key, _)| *key == name).map(|(_, value)| value.trim_matches('"').to_owned()))
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_releases::{
     choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
     listing::{ChannelListing, POLL_SECONDS},
-    release::Release,
+    release::{Release, ReleaseSystemSet},
     report::ChannelCheckReport,
     signatures::expiry_warning,
+    signed_index::KeptPackages,
 };
 use semver::Version;
 use tough::Transport;
@@ -25,8 +26,8 @@ pub struct ChannelCheckResult {
     /// release. `None` if nothing may be installed.
     pub release: Option<Release>,
     pub direction: ReleaseDirection,
-    /// The apt index of the release's packages for this node, if the channel keeps them.
-    pub package_index: Option<String>,
+    /// What vouches for the release's packages for this node, if the channel keeps them.
+    pub kept: KeptPackages,
     /// The installed release and the reason, if it was recalled.
     pub recalled: Option<(Version, String)>,
     /// Why the node gets no newer release until somebody acts, if that is so.
@@ -64,11 +65,11 @@ where
         }
         node.without_set.insert(release.version);
     };
-    let mut package_index = None;
+    let mut kept = KeptPackages::None;
     if let (Some(release), Some(system)) = (&release, &node.system)
         && let Some(set) = release.sets_usable_on_system(system).next()
     {
-        package_index = channel.fetch_package_index(&release.version, set).await?;
+        kept = fetch_kept_index(&channel, release, set).await?;
     }
     let target = choice.target.map(|offer| offer.version.clone());
     let target_release = release.as_ref().filter(|_| target.is_some());
@@ -88,7 +89,7 @@ where
     Ok(ChannelCheckResult {
         release,
         direction: choice.direction,
-        package_index,
+        kept,
         recalled: choice
             .recalled
             .and_then(|bad| Some((bad.version.clone(), bad.recalled.clone()?))),
@@ -96,6 +97,21 @@ where
         valid_until: channel.earliest_metadata_expiry(),
         report,
         channel,
+    })
+}
+
+async fn fetch_kept_index(
+    channel: &VerifiedChannel,
+    release: &Release,
+    set: &ReleaseSystemSet,
+) -> Result<KeptPackages, ChannelError> {
+    if let Some(indexes) = release.signed_indexes.get(&set.system_name()) {
+        return Ok(KeptPackages::ByArchives(channel.fetch_signed_indexes(indexes).await?.into()));
+    }
+    Ok(match channel.fetch_package_index(&release.version, set).await? {
+        None => KeptPackages::None,
+        Some(_) if channel.is_release_key_online() => KeptPackages::Untrusted,
+        Some(index) => KeptPackages::ByReleaseKey(index.into()),
     })
 }
 

@@ -17,6 +17,7 @@ use lockkeeper_releases::{
     listing::ChannelListing,
     release::{Release, ReleaseSystemSet, is_path_and_url_safe_name},
     signatures::ChannelSignature,
+    signed_index::{CarriedIndexes, SignedIndex},
 };
 use semver::Version;
 use serde_json::Value;
@@ -24,6 +25,7 @@ use tokio::io::AsyncWriteExt;
 use tough::{
     Bytes, ExpirationEnforcement, Limits, Repository, RepositoryLoader, TargetName, Transport,
     TransportError, TransportStream, async_trait,
+    schema::{Root, Signed},
 };
 use url::Url;
 
@@ -33,7 +35,7 @@ use super::{
     names::{
         PLACEHOLDER_BASE_URL, channel_listing_file_name, channel_of_listing_file,
         chunk_data_file_name, chunk_index_file_name, package_index_file_name, release_file_name,
-        target_path,
+        signed_index_file_name, target_path,
     },
     store::TufMetadataStore,
 };
@@ -41,6 +43,8 @@ use super::{
 /// The maximum size of a channel document, even if a larger one is signed. A release with all of
 /// Debian takes 15 MB.
 const MAX_DOCUMENT_SIZE: u64 = 64 * 1024 * 1024;
+/// The most that the signed indexes of one set may have. Debian's `main` has 9 MB, and Ubuntu's `universe` 15.
+const MAX_SIGNED_INDEX_BYTES: usize = 192 * 1024 * 1024;
 /// Size limits for TUF metadata. A targets file with ten thousand entries takes 3 MB.
 const TUF_METADATA_SIZE_LIMITS: Limits = Limits {
     max_root_size: 512 * 1024,
@@ -91,6 +95,7 @@ impl Transport for RequestLog {
 #[derive(Debug)]
 pub struct VerifiedChannel {
     repository: Repository,
+    is_release_key_online: bool,
 }
 
 impl ChannelClient {
@@ -146,7 +151,13 @@ impl ChannelClient {
         })?;
         self.store.reject_conflicting_timestamp()?;
         self.store.commit_working_copy()?;
-        Ok(VerifiedChannel { repository })
+        // The installed root counts too, so that not even a stolen root key takes this back.
+        let installed = fs::read(&self.trusted_root).unwrap_or_default();
+        let installed = serde_json::from_slice::<Signed<Root>>(&installed);
+        let is_online = |root: &Signed<Root>| metadata::has_online_release_key(&root.signed);
+        let is_release_key_online =
+            is_online(repository.root()) || installed.as_ref().is_ok_and(is_online);
+        Ok(VerifiedChannel { repository, is_release_key_online })
     }
 
     /// Returns the newer of the configured TUF root and the stored one.
@@ -207,6 +218,35 @@ impl VerifiedChannel {
         }
         let text = self.read_document(&name, &name).await?;
         Ok(Some(String::from_utf8_lossy(&text).into_owned()))
+    }
+
+    /// Fetches the files of the archives' signed indexes. Their own signatures are left to apt.
+    pub async fn fetch_signed_indexes(
+        &self,
+        indexes: &[SignedIndex],
+    ) -> Result<CarriedIndexes, ChannelError> {
+        let mut carried = CarriedIndexes { indexes: indexes.to_vec(), ..CarriedIndexes::default() };
+        let mut bytes = 0;
+        for (path, sha256) in indexes.iter().flat_map(SignedIndex::files) {
+            if carried.files.contains_key(sha256) {
+                continue;
+            }
+            let subject = format!("an archive's {path}");
+            let file = self.read_document(&subject, &signed_index_file_name(sha256)).await?;
+            bytes += file.len();
+            if bytes > MAX_SIGNED_INDEX_BYTES {
+                let detail = format!("the indexes have {bytes} bytes together");
+                return Err(ChannelError::new(&subject, ChannelErrorKind::TooLarge, detail));
+            }
+            carried.files.insert(sha256.clone(), file);
+        }
+        Ok(carried)
+    }
+
+    /// Returns whether the root says that the release key is online, and so must not vouch for code.
+    #[must_use]
+    pub const fn is_release_key_online(&self) -> bool {
+        self.is_release_key_online
     }
 
     /// Fetches and verifies the chunk index of a system image, and checks it against the sizes of

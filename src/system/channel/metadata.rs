@@ -15,6 +15,10 @@ use super::names::{TIMESTAMP_PATH, metadata_number, metadata_path};
 /// The field of signed metadata that says for how many seconds it was signed. TUF has only the end.
 pub const LIFETIME_FIELD: &str = "x-lifetime";
 
+/// The field of a root which says that the release key is online. Nodes then install only what an archive has
+/// signed.
+pub const ONLINE_RELEASE_KEY_FIELD: &str = "x-release-key-online";
+
 /// The file in a publisher's directory with a copy of the timestamp that was last published or pulled.
 pub const PUBLISHED_TIMESTAMP_FILE: &str = "published-timestamp.json";
 
@@ -122,4 +126,11 @@ fn read_json<T: DeserializeOwned>(base: &Path, file: &str) -> Result<T, Metadata
             .map_err(|source| MetadataReadError::Damaged { path, source }),
         Err(source) => Err(MetadataReadError::File { path, source }),
     }
+}
+
+/// Returns whether a root has [`ONLINE_RELEASE_KEY_FIELD`].
+#[must_use]
+#[allow(clippy::used_underscore_binding, reason = "the name is tough's")]
+pub fn has_online_release_key(root: &Root) -> bool {
+    root._extra.contains_key(ONLINE_RELEASE_KEY_FIELD)
 }

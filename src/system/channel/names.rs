@@ -88,3 +88,9 @@ pub fn is_release_content(name: &str) -> bool {
     ["release-", "image-", "packages-"].iter().any(|start| name.starts_with(start))
         || name.rsplit('.').next() == Some("deb")
 }
+
+/// Returns the name of a file of an archive's signed index. Releases share the file.
+#[must_use]
+pub fn signed_index_file_name(sha256: &str) -> String {
+    format!("packages-{}.signed", sha256.get(..16).unwrap_or(sha256))
+}

@@ -14,22 +14,25 @@ use super::PackageError;
 
 /// Writes and syncs a world-readable file. apt's sandbox must be able to read it as the user
 /// `_apt`.
-pub fn write_world_readable_file(path: &Path, text: &str) -> Result<(), PackageError> {
-    write_with_mode(path, text, 0o644)
+pub fn write_world_readable_file(
+    path: &Path,
+    content: &(impl AsRef<[u8]> + ?Sized),
+) -> Result<(), PackageError> {
+    write_with_mode(path, content.as_ref(), 0o644)
 }
 
 /// Writes and syncs a file that only root can read, replacing any existing file.
 pub fn write_root_only_file(path: &Path, text: &str) -> Result<(), PackageError> {
     remove_file_or_dir(path)?;
-    write_with_mode(path, text, 0o600)
+    write_with_mode(path, text.as_bytes(), 0o600)
 }
 
-fn write_with_mode(path: &Path, text: &str, mode: u32) -> Result<(), PackageError> {
+fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<(), PackageError> {
     let write = || {
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(mode).open(path)?;
         file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content)?;
         file.sync_all()
     };
     write().map_err(PackageError::io("write", path))

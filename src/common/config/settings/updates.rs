@@ -47,8 +47,8 @@ keys! {
             text_or_empty("absolute path", absolute_path);
         /// The CA of the servers' certificates (PEM), instead of the system's CAs.
         ca_file: Option<PathBuf> = None, optional_path();
-        /// Whether to install the [packages that the channel
-        /// keeps](channels.md#where-packages-come-from). Only its release key vouches for them.
+        /// Whether to install [packages that only the channel's release key vouches
+        /// for](channels.md#where-packages-come-from). It never does in a channel that runs by itself.
         trust_packages: bool = true, boolean();
         /// A server with the Cincinnati protocol that [decides which release may be installed
         /// next](rollouts.md#pacing-by-a-server): the complete URL, such as

@@ -70,6 +70,9 @@ pub struct SoftwareVersions {
     pub agent: String,
     /// The Linux distribution.
     pub system: String,
+    /// Its `ID` and `VERSION_CODENAME`: `debian bookworm`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub distribution: Option<String>,
     /// The version of the running kernel.
     pub kernel: String,
     /// The release of the machine's channel that it runs.

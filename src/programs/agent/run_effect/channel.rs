@@ -162,13 +162,12 @@ pub(super) async fn fetch_chunk_index(
     fetch::fetch_image_index(&dir, channel, &download_options(context), image).await
 }
 
-/// Downloads the plan's packages that the channel keeps, if this node follows one and trusts them.
+/// Downloads the plan's packages that the channel keeps, if this node follows one.
 pub(super) async fn fetch_kept_packages(
     context: &EffectContext,
     plan: &Plan,
 ) -> Result<(), DownloadError> {
-    let trusted = context.settings.channel.as_ref().filter(|channel| channel.trust_packages);
-    let Some(channel) = trusted else { return Ok(()) };
+    let Some(channel) = &context.settings.channel else { return Ok(()) };
     let dir = context.state_dir.join("channel");
     packages::fetch_kept_packages(&dir, channel, &download_options(context), &plan.packages).await
 }

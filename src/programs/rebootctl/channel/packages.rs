@@ -1,12 +1,20 @@
 //! Makes sure that nodes can get the packages of a new release: keeps them in the channel, or asks the archives.
 
-use std::path::Path;
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::{MetadataExt as _, chown},
+    path::{self, Path},
+};
 
 use lockkeeper_apt::channel_packages;
+use lockkeeper_channel::names::package_file_name;
 use lockkeeper_core::{
     error::format_error_chain,
-    text::{abbreviated_list, counted},
+    text::{abbreviated_list, counted, mask_secrets},
 };
+use lockkeeper_host::room::Room;
+use lockkeeper_packages::durable::file_sha256_and_size;
 use lockkeeper_publish::{
     ChannelPublisher,
     availability::{Availability, check_urls},
@@ -19,6 +27,75 @@ use crate::{error::CliError, output::ProgressLines};
 const PACKAGES_PER_DOWNLOAD: usize = 50;
 const LIST_AGAIN: &str = "update the machine, and run `rebootctl channel set` there again";
 
+/// A file for the channel to keep.
+pub(super) struct Download {
+    pub name: String,
+    pub sha256: String,
+    pub url: String,
+    pub size: u64,
+}
+
+impl Download {
+    pub(super) fn of_package(package: &ReleasePackage, url: String) -> Self {
+        let (name, sha256) =
+            (package_file_name(&package.name, &package.sha256), package.sha256.clone());
+        Self { name, sha256, url, size: package.size }
+    }
+}
+
+/// Downloads files into the channel in `dir`. After a failure, the next call goes on with those that are missing.
+pub(super) async fn keep_files(
+    dir: &Path,
+    publisher: &mut ChannelPublisher,
+    downloads: &[Download],
+) -> Result<(), CliError> {
+    let incoming = path::absolute(dir)?.join(".incoming");
+    lockkeeper_apt::create_download_dir(&incoming).map_err(CliError::from_error)?;
+    let downloads: BTreeMap<&str, &Download> =
+        downloads.iter().map(|one| (&*one.sha256, one)).collect();
+    let is_there = |one: &Download| {
+        file_sha256_and_size(&incoming.join(&one.sha256))
+            .is_ok_and(|(sha256, _)| sha256 == one.sha256)
+    };
+    let missing: Vec<_> = downloads.values().filter(|one| !is_there(one)).collect();
+    if !missing.is_empty() {
+        let bytes = missing.iter().map(|one| one.size).sum::<u64>();
+        let text = format!(
+            "downloading {}, {} MB",
+            counted(missing.len(), "file"),
+            bytes.div_ceil(1_000_000)
+        );
+        ProgressLines::default().print_if_changed(&text);
+        // A directory to publish to is usually on the same disk.
+        let room = Room::measure(&incoming)?;
+        if room.bytes.saturating_sub(2 * bytes) < room.floor_bytes {
+            let text = format!(
+                "{} lacks the room for {} MB and their published copy",
+                dir.display(),
+                bytes.div_ceil(1_000_000)
+            );
+            return Err(CliError::Failed(text));
+        }
+    }
+    for batch in missing.chunks(PACKAGES_PER_DOWNLOAD) {
+        let files: Vec<_> =
+            batch.iter().map(|one| (&*one.sha256, &*one.url, incoming.join(&one.sha256))).collect();
+        for (.., partial) in &files {
+            let _ = fs::remove_file(partial);
+        }
+        channel_packages::download_files(&files)
+            .await
+            .map_err(|error| CliError::Failed(mask_secrets(&format_error_chain(&error))))?;
+    }
+    for (sha256, download) in downloads {
+        // apt's own user must not be able to change what the channel serves.
+        let (file, owner) = (incoming.join(sha256), fs::metadata(dir)?);
+        let _ = chown(&file, Some(owner.uid()), Some(owner.gid()));
+        publisher.keep_file(&download.name, sha256, &file)?;
+    }
+    Ok(fs::remove_dir_all(incoming)?)
+}
+
 /// Downloads the packages that the channel in `dir` does not keep yet, and adds an index for each set.
 pub(super) async fn keep_packages(
     dir: &Path,
@@ -26,46 +103,33 @@ pub(super) async fn keep_packages(
     release: &Release,
     urls: &PackageUrls,
 ) -> Result<(), CliError> {
-    let failed = |error| {
-        CliError::Failed(format!("nothing was added: {}; {LIST_AGAIN}", format_error_chain(&error)))
-    };
-    let incoming = tempfile::Builder::new().prefix(".incoming").tempdir_in(dir)?;
-    for set in release.sets.iter().filter(|set| !set.packages.is_empty()) {
-        let mut downloads = Vec::new();
-        for package in
-            set.packages.iter().filter(|package| publisher.kept_package(package).is_none())
-        {
+    let failed = |why: String| CliError::Failed(format!("nothing was added: {why}; {LIST_AGAIN}"));
+    let packages = release.sets.iter().flat_map(|set| &set.packages);
+    let downloads =
+        packages.filter(|package| publisher.kept_package(package).is_none()).map(|package| {
             let no_url = || {
                 CliError::Failed(format!(
                     "the set has no address for {}: {LIST_AGAIN}",
                     package.name
                 ))
             };
-            let url = urls.get(&package.sha256).ok_or_else(no_url)?;
-            downloads.push((package, url.as_str(), incoming.path().join(&package.sha256)));
-        }
-        if !downloads.is_empty() {
-            let megabytes =
-                downloads.iter().map(|(package, ..)| package.size).sum::<u64>().div_ceil(1_000_000);
-            let text = format!(
-                "downloading {} for {}, {megabytes} MB",
-                counted(downloads.len(), "package"),
-                set.system_name()
-            );
-            ProgressLines::default().print_if_changed(&text);
-        }
-        for batch in downloads.chunks(PACKAGES_PER_DOWNLOAD) {
-            channel_packages::download_files(batch).await.map_err(failed)?;
-            batch
-                .iter()
-                .try_for_each(|(package, _, file)| publisher.keep_package(package, file))?;
-        }
+            Ok(Download::of_package(package, urls.get(&package.sha256).ok_or_else(no_url)?.clone()))
+        });
+    let downloads = downloads.collect::<Result<Vec<_>, CliError>>()?;
+    keep_files(dir, publisher, &downloads).await.map_err(|error| failed(error.to_string()))?;
+    for set in release.sets.iter().filter(|set| !set.packages.is_empty()) {
         let mut index = String::new();
         for package in &set.packages {
             let file = publisher.kept_package(package).unwrap_or_default();
-            index += &channel_packages::index_entry(&file, package).await.map_err(failed)?;
+            let entry = channel_packages::index_entry(&file, package).await;
+            index += &entry.map_err(|error| failed(format_error_chain(&error)))?;
         }
         publisher.put_package_index(&release.version, set, index)?;
+    }
+    if publisher.is_release_key_online() {
+        warn(
+            "this channel's release key is online, so machines install only packages that their archives still list",
+        );
     }
     Ok(())
 }
