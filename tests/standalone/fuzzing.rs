@@ -79,6 +79,11 @@ fn fuzz_release_documents() {
 }
 
 #[test]
+fn fuzz_package_indexes() {
+    run_fuzz_target("packages", 5_000);
+}
+
+#[test]
 fn fuzz_image_indexes() {
     run_fuzz_target("index", 20_000);
 }

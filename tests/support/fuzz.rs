@@ -40,8 +40,10 @@ use lockkeeper_releases::{
     index::ChunkIndex,
     listing::ChannelListing,
     omaha::response::{OmahaOffer, OmahaResponse},
+    package_index::parse_index,
     release::{NodeSystem, Release},
 };
+use lockkeeper_routine::compose::Supply;
 use lockkeeper_template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
 use lockkeeper_workloads::{
     baseline::{
@@ -170,6 +172,31 @@ pub fn release(data: &[u8]) {
             assert!(allowed.digest_exclusion(&package.name_arch_key(), None).is_some());
         }
     }
+}
+
+/// Fuzzes an apt index. Its entries keep their identity in a channel's own index, and a release can be composed of them.
+pub fn packages(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    for entry in parse_index(&text) {
+        let Some(package) = entry.to_release_package() else { continue };
+        let kept = entry.to_kept_entry(&package, None);
+        let again: Vec<_> =
+            parse_index(&kept).map(|again| (again.binary(), again.source())).collect();
+        assert_eq!(again, [(entry.binary(), entry.source())]);
+    }
+    let wanted =
+        parse_index(&text).step_by(2).map(|entry| ((entry.name, "amd64"), Some("1"))).collect();
+    let left_out =
+        parse_index(&text).take(1).map(|entry| (entry.source(), String::new())).collect();
+    let supply = Supply::new(
+        "amd64",
+        wanted,
+        parse_index(&text).map(|entry| (500, entry)),
+        std::iter::empty(),
+    );
+    assert!(
+        supply.compose(&left_out).set.iter().all(|entry| !left_out.contains_key(&entry.source()))
+    );
 }
 
 /// Fuzzes an image's chunk index. An accepted index must serialize to the same bytes, and cover the
@@ -487,11 +514,12 @@ fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
 pub type FuzzTarget = fn(&[u8]);
 
 /// All fuzz targets, with their names.
-pub const ALL: [(&str, FuzzTarget); 16] = [
+pub const ALL: [(&str, FuzzTarget); 17] = [
     ("baseline", baseline),
     ("containers", containers),
     ("listing", listing),
     ("release", release),
+    ("packages", packages),
     ("index", index),
     ("graph", graph),
     ("omaha", omaha),

@@ -11,7 +11,9 @@ use std::{
 
 use hmac::{Hmac, KeyInit, Mac};
 use lockkeeper_core::{
-    cycle::identity::MachineFingerprint, digest::encode_hex, packages::version::SoftwareVersions,
+    cycle::identity::MachineFingerprint,
+    digest::encode_hex,
+    packages::{origin::LinuxDistribution, version::SoftwareVersions},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -112,7 +114,9 @@ pub fn machine_fingerprint() -> Result<MachineFingerprint, NodeError> {
 pub fn running_software_versions() -> SoftwareVersions {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let system = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    let LinuxDistribution { id, codename, .. } = LinuxDistribution::parse_os_release(&release);
     SoftwareVersions {
+        distribution: (!codename.is_empty()).then(|| format!("{id} {codename}")),
         agent: env!("CARGO_PKG_VERSION").to_owned(),
         system: system.unwrap_or("Linux").trim_matches(['"', '\'']).to_owned(),
         kernel: crate::boot::running_kernel_release(),

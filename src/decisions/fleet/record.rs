@@ -98,6 +98,9 @@ pub struct NodeUpdateStatus {
     /// The other verdicts from `rebootctl explain` that may block updates.
     #[serde(rename = "also")]
     pub other_verdicts: Vec<Verdict>,
+    /// What the channels that the machine publishes are waiting for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub channel_waits: Vec<String>,
     /// The machine's lock groups.
     pub groups: Vec<String>,
     pub versions: SoftwareVersions,

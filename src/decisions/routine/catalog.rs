@@ -1,0 +1,87 @@
+//! The releases that a directory has, and their packages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{Timestamp, tz::TimeZone};
+use lockkeeper_core::packages::version::NamedVersion;
+use lockkeeper_releases::{listing::ChannelListing, package_index::IndexEntry};
+use semver::Version;
+
+use crate::followers::System;
+
+/// The packages of one release, for each system.
+pub type Sets<'a> = BTreeMap<System, Vec<IndexEntry<'a>>>;
+
+#[derive(Clone, Debug, Default)]
+pub struct Catalog<'a> {
+    /// The channels, without their copies under former names.
+    pub listings: Vec<ChannelListing>,
+    /// The releases that any of them lists.
+    pub releases: BTreeMap<Version, Sets<'a>>,
+}
+
+impl<'a> Catalog<'a> {
+    #[must_use]
+    pub fn listing(&self, channel: &str) -> Option<&ChannelListing> {
+        self.listings.iter().find(|listing| listing.channel == channel)
+    }
+
+    pub(crate) fn entries(
+        &self,
+        release: &Version,
+    ) -> impl Iterator<Item = &IndexEntry<'a>> + use<'_, 'a> {
+        self.releases.get(release).into_iter().flat_map(BTreeMap::values).flatten()
+    }
+
+    /// Returns the packages that `release` has in another version than `base`.
+    pub(crate) fn changes(&self, release: &Version, base: &Version) -> Vec<&IndexEntry<'a>> {
+        let mut changed = Vec::new();
+        for (system, set) in self.releases.get(release).into_iter().flatten() {
+            let old = self.releases.get(base).and_then(|sets| sets.get(system));
+            let old: BTreeMap<_, _> = old
+                .into_iter()
+                .flatten()
+                .map(|entry| ((entry.name, entry.arch), entry.version))
+                .collect();
+            let differs = |entry: &&IndexEntry<'_>| {
+                old.get(&(entry.name, entry.arch)).is_some_and(|old| *old != entry.version)
+            };
+            changed.extend(set.iter().filter(differs));
+        }
+        changed
+    }
+
+    pub(crate) fn changed_sources(
+        &self,
+        release: &Version,
+        base: &Version,
+    ) -> BTreeSet<NamedVersion> {
+        self.changes(release, base).into_iter().map(IndexEntry::source).collect()
+    }
+
+    /// Returns `YEAR.MONTH.0`, or the next version after the highest one, whichever is higher.
+    #[must_use]
+    pub fn next_version(&self, now: Timestamp) -> Version {
+        let date = TimeZone::UTC.to_datetime(now);
+        let first =
+            Version::new(date.year().unsigned_abs().into(), date.month().unsigned_abs().into(), 0);
+        let highest = self.releases.keys().next_back();
+        let next =
+            highest.map(|last| Version::new(last.major, last.minor, last.patch.saturating_add(1)));
+        next.into_iter().fold(first, Version::max)
+    }
+}
+
+/// Returns the packages of `sets` that `base` lacks in that version.
+#[must_use]
+pub fn additions<'s, 'a>(sets: &'s Sets<'a>, base: Option<&Sets<'_>>) -> Vec<&'s IndexEntry<'a>> {
+    let mut added = Vec::new();
+    for (system, set) in sets {
+        let old = base.and_then(|base| base.get(system)).into_iter().flatten();
+        let old: BTreeSet<_> = old.map(|entry| (entry.name, entry.arch, entry.version)).collect();
+        added.extend(
+            set.iter().filter(|entry| !old.contains(&(entry.name, entry.arch, entry.version))),
+        );
+    }
+    added
+}
