@@ -23,6 +23,7 @@ const SYSTEM_UPDATE_UNIT: &str = "usr/lib/systemd/system/lockkeeper-system-updat
 const HUB_UNIT: &str = "hub/usr/lib/systemd/system/lockkeeper-hub.service";
 const BOOT_COMPLETE_UNIT: &str = "usr/lib/systemd/system/lockkeeper-boot-complete.service";
 const BALANCER_UNIT: &str = "usr/lib/systemd/system/lockkeeper-balancer.service";
+const CHANNEL_UNIT: &str = "usr/lib/systemd/system/lockkeeper-channel@.service";
 const CHANNEL_REFRESH_UNIT: &str = "usr/lib/systemd/system/lockkeeper-channel-refresh@.service";
 const APPARMOR_PROFILE: &str = "etc/apparmor.d/usr.libexec.lockkeeper.lockkeeperd";
 const DBUS_POLICY: &str = "usr/share/dbus-1/system.d/org.lockkeeper1.conf";
@@ -130,30 +131,42 @@ fn boot_complete_unit_does_not_delay_the_boot() {
     );
 }
 
-/// The instance name of the refresh units is the channel's directory.
+/// The instance name of these units is the channel's directory.
 #[test]
-fn channel_refresh_service_and_timer_are_valid() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut verify = Command::new("systemd-analyze");
-    verify.args(["verify", "--recursive-errors=no"]);
-    let exec_start = "ExecStart=/usr/bin/rebootctl channel -C %f refresh\n";
+fn channel_services_and_timers_are_valid() {
     let program = env!("CARGO_BIN_EXE_rebootctl");
-    for kind in ["service", "timer"] {
-        let unit =
-            read_shipped(&format!("usr/lib/systemd/system/lockkeeper-channel-refresh@.{kind}"));
-        assert_eq!(unit.contains(exec_start), kind == "service", "{unit}");
-        let copy = directory.path().join(format!("lockkeeper-channel-refresh@srv-fleet.{kind}"));
-        fs::write(&copy, unit.replace("/usr/bin/rebootctl", program)).unwrap();
-        verify.arg(copy);
+    for (name, command) in
+        [("lockkeeper-channel", "run"), ("lockkeeper-channel-refresh", "refresh")]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let mut verify = Command::new("systemd-analyze");
+        verify.args(["verify", "--recursive-errors=no"]);
+        let exec_start = format!("ExecStart=/usr/bin/rebootctl channel -C %f {command}\n");
+        for kind in ["service", "timer"] {
+            let unit = read_shipped(&format!("usr/lib/systemd/system/{name}@.{kind}"));
+            assert_eq!(unit.contains(&exec_start), kind == "service", "{unit}");
+            let copy = directory.path().join(format!("{name}@srv-fleet.{kind}"));
+            fs::write(&copy, unit.replace("/usr/bin/rebootctl", program)).unwrap();
+            verify.arg(copy);
+        }
+        let output = run(&mut verify);
+        assert!(
+            output.status.success() && combined_output(&output).is_empty(),
+            "{}",
+            combined_output(&output)
+        );
+        let help = run(Command::new(program).args(["channel", "-C", "/", command, "--help"]));
+        assert!(help.status.success(), "{}", combined_output(&help));
     }
-    let output = run(&mut verify);
-    assert!(
-        output.status.success() && combined_output(&output).is_empty(),
-        "{}",
-        combined_output(&output)
-    );
-    let help = run(Command::new(program).args(["channel", "-C", "/", "refresh", "--help"]));
-    assert!(help.status.success(), "{}", combined_output(&help));
+}
+
+#[test]
+fn a_directorys_timer_has_the_name_that_systemd_gives_it() {
+    for dir in ["/srv/fleet", "/.a/b-c.d/é f_g:h"] {
+        let escape = ["--path", "--template=lockkeeper-channel@.timer", dir];
+        let expected = combined_output(&run(Command::new("systemd-escape").args(escape)));
+        assert_eq!(lockkeeper_releases::routine_report::timer_of_directory(dir), expected.trim());
+    }
 }
 
 /// Each limit is an exposure score of `systemd-analyze security` in tenths, from 0 (best) to 100.
@@ -168,6 +181,7 @@ fn service_sandboxes_do_not_get_weaker() {
         (BALANCER_UNIT, 31),
         (BOOT_COMPLETE_UNIT, 6),
         (CHANNEL_REFRESH_UNIT, 28),
+        (CHANNEL_UNIT, 31),
     ] {
         assert_exposure_at_most(&shipped_path(unit), tenths);
     }
@@ -190,11 +204,12 @@ fn drop_in(kind: &str, file: &str) -> String {
 #[test]
 fn services_have_the_rights_that_the_security_policy_states() {
     let (save, ask) = (drop_in("save", "fences"), drop_in("ask", "fences"));
-    let shipped = [EXECUTOR_UNIT, CHANNEL_REFRESH_UNIT, BALANCER_UNIT].map(read_shipped);
+    let shipped =
+        [EXECUTOR_UNIT, CHANNEL_REFRESH_UNIT, CHANNEL_UNIT, BALANCER_UNIT].map(read_shipped);
     let count = |unit: &String| {
         unit_values(unit, "CapabilityBoundingSet").join(" ").split_whitespace().count()
     };
-    assert_eq!(shipped.each_ref().map(count), [4, 3, 7]);
+    assert_eq!(shipped.each_ref().map(count), [4, 3, 5, 7]);
     assert_eq!([&drop_in("fetch", "fences"), &save].map(count), [5, 1]);
     let mail = read_shipped("usr/lib/systemd/system/lockkeeper-mail@.service");
     let hub_mail = read_shipped("hub/usr/lib/systemd/system/lockkeeper-hub-mail@.service");

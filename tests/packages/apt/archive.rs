@@ -237,6 +237,10 @@ impl Archive {
         self.dir.path()
     }
 
+    pub fn armored_public_key(&self) -> String {
+        run(self.gpg().args(["--armor", "--export"]))
+    }
+
     pub fn public_key(&self) -> Vec<u8> {
         let out = self.gpg().arg("--export").output().unwrap();
         assert!(out.status.success() && !out.stdout.is_empty());

@@ -11,13 +11,13 @@ use super::{
     version_changes,
 };
 
-fn rebootctl(fixture: &ChannelFixture, arguments: &[&str]) -> String {
+pub fn rebootctl(fixture: &ChannelFixture, arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rebootctl"));
     command.env("DBUS_SYSTEM_BUS_ADDRESS", "unix:path=/nonexistent");
     run(command.arg("channel").args(arguments).current_dir(fixture.dir.path().join("channel")))
 }
 
-async fn add_and_keep(fixture: &ChannelFixture, release: &str, packages: &[(&str, &str)]) {
+pub async fn add_and_keep(fixture: &ChannelFixture, release: &str, packages: &[(&str, &str)]) {
     let set = packages.iter().map(|(name, version)| fixture.archive_package(name, version));
     let mut set = serde_json::to_value(host_package_set(set.collect()).await).unwrap();
     for (json, (name, version)) in set["packages"].as_array_mut().unwrap().iter_mut().zip(packages)
@@ -33,7 +33,7 @@ async fn add_and_keep(fixture: &ChannelFixture, release: &str, packages: &[(&str
 }
 
 /// Does the agent's part: puts the plan's packages into the spool.
-fn download(fixture: &ChannelFixture, plan: &Plan) {
+pub fn download(fixture: &ChannelFixture, plan: &Plan) {
     let spool = fixture.places().spool;
     fs::create_dir_all(spool.join("packages")).unwrap();
     for package in &plan.packages {

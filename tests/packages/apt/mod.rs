@@ -33,6 +33,7 @@ mod requested_rollback;
 mod rollback;
 mod rollback_edge_cases;
 mod rollouts;
+mod routine;
 mod selection;
 mod small_disk;
 mod snapshots;

@@ -42,6 +42,13 @@ pub enum ChannelCommand {
         threshold: u64,
         #[command(flatten)]
         lifetimes: LifetimeArgs,
+        #[command(flatten)]
+        routine: RoutineArgs,
+    },
+    /// Do the timer's routine once: make a release from the archives, promote, prune, sign and publish.
+    Run {
+        #[command(flatten)]
+        fleet: Box<LockSelectorArgs>,
     },
     /// Add an empty channel, open one that has ended, or set how often its machines check.
     Create {
@@ -181,6 +188,27 @@ pub enum ChannelCommand {
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
     },
+}
+
+/// The options of `channel init` for channels that run by themselves.
+#[derive(Debug, Args)]
+pub struct RoutineArgs {
+    /// Let a timer make, promote and publish the releases. TARGET is as for `channel publish`.
+    #[arg(long, value_name = "TARGET")]
+    pub publish: Option<String>,
+    /// How long a machine must be healthy with a release before the next channel gets it.
+    #[arg(long, value_name = "DURATION", value_parser = check_duration, default_value = DEFAULT_SOAK, requires = "publish")]
+    pub soak: String,
+    /// The same for a release with a security fix.
+    #[arg(long, value_name = "DURATION", value_parser = check_duration, default_value = DEFAULT_SECURITY_SOAK, requires = "publish")]
+    pub security_soak: String,
+}
+
+pub(super) const DEFAULT_SOAK: &str = "2d";
+pub(super) const DEFAULT_SECURITY_SOAK: &str = "12h";
+
+fn check_duration(text: &str) -> Result<String, String> {
+    parse_duration_arg(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Arguments of `channel recall`.

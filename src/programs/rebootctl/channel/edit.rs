@@ -17,9 +17,11 @@ use semver::Version;
 
 use super::{
     args::{ReleaseSelectorArgs, RolloutChange, RolloutScheduleArgs},
-    warnings::warn_about_new_release,
+    followers::{find_failure, read_fleet},
+    routine_state,
+    warnings::{warn, warn_about_new_release},
 };
-use crate::{error::CliError, output::print_text};
+use crate::{commands::connection::LockConnection, error::CliError, output::print_text};
 
 impl RolloutScheduleArgs {
     pub(super) fn to_rollout(self, now: Timestamp) -> Rollout {
@@ -46,6 +48,17 @@ pub(super) async fn promote_release(
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
     warn_about_new_release(&publisher, &listing, version);
+    let (state, fleet) = (
+        routine_state::read_state(dir).ok().flatten(),
+        read_fleet(&LockConnection::Agent).await.ok(),
+    );
+    let quarantine = fleet.as_ref().map(|fleet| &fleet.quarantine);
+    if let Some(why) = publisher
+        .find_release(version)?
+        .and_then(|release| find_failure(&release, state.as_ref(), quarantine))
+    {
+        warn(&format!("{version} has failed in this fleet: {why}"));
+    }
     print_text(&format!("release {version} is in {to}; publish the channel\n"))
 }
 

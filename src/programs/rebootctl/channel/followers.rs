@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper_fleet::select::MachineSelection;
-use lockkeeper_releases::listing::ChannelListing;
+use lockkeeper_core::{packages::version::NamedVersion, quarantine::Quarantine};
+use lockkeeper_fleet::{overview::Fleet, select::MachineSelection};
+use lockkeeper_releases::{listing::ChannelListing, release::Release};
+use lockkeeper_routine::state::RoutineState;
 use serde::Serialize;
 
 use super::warnings::warn;
@@ -14,9 +16,13 @@ const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Stands for the release of a machine that runs none yet.
 const NO_RELEASE: &str = "none";
 
-/// Host names by channel and release.
+/// Host names by channel and release, and their quarantine.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Followers(BTreeMap<String, BTreeMap<String, Vec<String>>>);
+#[serde(transparent)]
+pub(super) struct Followers(
+    BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    #[serde(skip)] Quarantine,
+);
 
 impl Followers {
     /// Reads the fleet, or warns and returns `None`. Followers of a former name count for the new one.
@@ -24,23 +30,18 @@ impl Followers {
         target: &LockSelectorArgs,
         listings: &[ChannelListing],
     ) -> Option<Self> {
-        let connection = LockConnection::from_target(target);
-        let fleet = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_fleet()).await;
-        let fleet = fleet
-            .map_err(|_| "timed out".to_owned())
-            .and_then(|read| read.map_err(|error| error.to_string()));
-        let fleet = fleet
-            .inspect_err(|why| {
-                warn(&format!(
-                    "to see the machines, run this on one of them or give --endpoint ({why})"
-                ));
-            })
-            .ok()?;
+        let fleet = read_fleet(&LockConnection::from_target(target)).await;
+        let hint = |why: &String| {
+            warn(&format!(
+                "to see the machines, run this on one of them or give --endpoint ({why})"
+            ));
+        };
+        let fleet = fleet.inspect_err(hint).ok()?;
         let selection = MachineSelection {
             group: target.group.clone().unwrap_or_default(),
             ..Default::default()
         };
-        let mut followers = Self::default();
+        let mut followers = Self(BTreeMap::new(), fleet.quarantine.clone());
         for (_, machine) in selection.select_machines(&fleet) {
             let Some(versions) = machine.report().map(|report| &report.versions) else { continue };
             let Some(listing) =
@@ -58,6 +59,10 @@ impl Followers {
         Some(followers)
     }
 
+    pub(super) fn quarantine(&self) -> &Quarantine {
+        &self.1
+    }
+
     /// Returns each release that followers of `channel` run, with their names.
     pub(super) fn by_release(
         &self,
@@ -65,4 +70,28 @@ impl Followers {
     ) -> impl Iterator<Item = (&String, &Vec<String>)> + use<'_> {
         self.0.get(channel).into_iter().flatten()
     }
+}
+
+pub(super) async fn read_fleet(connection: &LockConnection) -> Result<Fleet, String> {
+    let fleet = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_fleet()).await;
+    fleet.map_err(|_| "timed out".to_owned())?.map_err(|error| error.to_string())
+}
+
+/// Says why a release has failed in this fleet: by the timer's `state`, or else by the `quarantine`.
+pub(super) fn find_failure(
+    release: &Release,
+    state: Option<&RoutineState>,
+    quarantine: Option<&Quarantine>,
+) -> Option<String> {
+    if let Some(why) = state.and_then(|state| state.failed.get(&release.version)) {
+        return Some(why.clone());
+    }
+    let packages = release.sets.iter().flat_map(|set| &set.packages);
+    let packages = packages.map(|package| NamedVersion::new(&package.name, &package.version));
+    let all: Vec<_> =
+        packages.chain([NamedVersion::new("release", &release.version.to_string())]).collect();
+    quarantine?.entries.iter().find_map(|entry| {
+        let bad = entry.versions.iter().find(|bad| all.iter().any(|named| bad.covers(named)))?;
+        Some(format!("{} is quarantined by {}", bad.named, entry.by))
+    })
 }

@@ -7,6 +7,8 @@ mod edit;
 mod followers;
 mod packages;
 mod recall;
+mod routine;
+mod routine_state;
 mod set_file;
 mod show;
 mod signing;
@@ -65,9 +67,10 @@ async fn run_subcommand(args: ChannelArgs) -> Result<u8, CliError> {
     });
     let now = clock::wall_clock_now();
     match args.command {
-        ChannelCommand::Init { channels, root_keys, threshold, lifetimes } => {
-            signing::init(dir, &channels, (root_keys, threshold), &lifetimes, now).await
+        ChannelCommand::Init { channels, root_keys, threshold, lifetimes, routine } => {
+            signing::init(dir, &channels, (root_keys, threshold), (&lifetimes, &routine), now).await
         }
+        ChannelCommand::Run { fleet } => routine::run_routine(dir, &fleet).await,
         ChannelCommand::Create { channel, poll } => {
             edit::create_channel(dir, &channel, poll, now).await
         }

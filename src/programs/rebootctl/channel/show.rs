@@ -1,18 +1,29 @@
 //! `rebootctl channel show`, and the text form of listings and signatures.
 
-use std::{fmt::Write as _, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    path::Path,
+};
 
 use jiff::Timestamp;
-use lockkeeper_core::text::{abbreviated_list, counted_with_verb, sanitize_to_one_line};
-use lockkeeper_publish::ChannelPublisher;
+use lockkeeper_core::text::{
+    abbreviated_list, counted_with_verb, format_utc, sanitize_to_one_line,
+};
+use lockkeeper_packages::durable::file_sha256_and_size;
+use lockkeeper_publish::{ChannelPublisher, mirror::has_unpublished_changes};
 use lockkeeper_releases::{
     listing::{ChannelListing, ReleaseOffer},
     rollout::Rollout,
     signatures::ChannelSignature,
 };
+use semver::Version;
 use serde_json::json;
 
-use super::followers::Followers;
+use super::{
+    followers::{Followers, find_failure},
+    routine_state,
+};
 use crate::{
     error::CliError,
     etcd_args::LockSelectorArgs,
@@ -28,15 +39,28 @@ pub(super) async fn show_channels(
     let publisher = ChannelPublisher::open(dir)?;
     let (listings, signatures) = (publisher.listings_and_copies()?, publisher.signatures()?);
     let machines = Followers::read(fleet, &listings).await;
+    let state = routine_state::read_state(dir)?;
+    let quarantine = machines.as_ref().map(Followers::quarantine);
+    let versions =
+        listings.iter().flat_map(|listing| &listing.releases).map(|offer| &offer.version);
+    let failure = |version: &Version| {
+        let release = publisher.find_release(version).ok()??;
+        Some((version.clone(), find_failure(&release, state.as_ref(), quarantine)?))
+    };
+    let failed: BTreeMap<_, _> =
+        versions.collect::<BTreeSet<_>>().into_iter().filter_map(failure).collect();
+    let report = state.map(|state| state.report);
+    let (fingerprint, is_published) = (root_fingerprint(dir)?, !has_unpublished_changes(dir));
     if output.json {
         let warnings: Vec<_> = signatures.iter().filter_map(|one| one.warning(now)).collect();
-        return print_json(
-            &json!({ "channels": listings, "machines": machines, "signatures": signatures, "warnings": warnings }),
-        );
+        return print_json(&json!({
+            "channels": listings, "machines": machines, "signatures": signatures, "warnings": warnings,
+            "failed": failed, "routine": report, "fingerprint": fingerprint, "published": is_published,
+        }));
     }
     let mut text = String::new();
     for listing in &listings {
-        text += &format_channel_listing(listing, now);
+        text += &format_channel_listing(listing, &failed, now);
         for (release, names) in
             machines.iter().flat_map(|machines| machines.by_release(&listing.channel))
         {
@@ -51,12 +75,29 @@ pub(super) async fn show_channels(
         }
         text.push('\n');
     }
+    if let Some(report) = report {
+        let _ = writeln!(
+            text,
+            "the timer's last run: {}\n{}",
+            format_utc(report.ran),
+            routine_state::format_report(&report, now)
+        );
+    }
+    if !is_published {
+        text += "this directory has changes that `rebootctl channel publish` has not published\n";
+    }
     let until = signatures.map(|one| format!("{} until {}", one.role.name(), one.expires));
     print_text(&format!(
-        "{text}signed: {}\n{}",
+        "{text}root: {fingerprint}\nsigned: {}\n{}",
         until.join(", "),
         format_expiry_warnings(&signatures, now)
     ))
+}
+
+/// Returns the value for `--channel-root` of `init` and `join`.
+pub(super) fn root_fingerprint(dir: &Path) -> Result<String, CliError> {
+    let (sha256, _) = file_sha256_and_size(&dir.join("public/metadata/1.root.json"))?;
+    Ok(format!("sha256:{sha256}"))
 }
 
 /// Returns a line for each signature that is in the last third of its lifetime.
@@ -64,8 +105,12 @@ pub(super) fn format_expiry_warnings(signatures: &[ChannelSignature], now: Times
     signatures.iter().filter_map(|one| Some(format!("warning: {}\n", one.warning(now)?))).collect()
 }
 
-/// Formats a channel's releases as text, newest first.
-pub(super) fn format_channel_listing(listing: &ChannelListing, now: Timestamp) -> String {
+/// Formats a channel's releases as text, newest first. `failed` has why releases have failed.
+pub(super) fn format_channel_listing(
+    listing: &ChannelListing,
+    failed: &BTreeMap<Version, String>,
+    now: Timestamp,
+) -> String {
     if let Some(new) = listing.renamed_to() {
         return format!("{}\n  (now called {new})\n", listing.channel);
     }
@@ -75,7 +120,10 @@ pub(super) fn format_channel_listing(listing: &ChannelListing, now: Timestamp) -
     }
     let line = |offer: &ReleaseOffer| {
         let version = offer.version.to_string();
-        format!("  {version:<20} {}\n", release_status_labels(listing, offer, now).join(", "))
+        let mut labels = release_status_labels(listing, offer, now);
+        let failure = failed.get(&offer.version).filter(|_| offer.recalled.is_none());
+        labels.extend(failure.map(|why| format!("failed: {}", sanitize_to_one_line(why))));
+        format!("  {version:<20} {}\n", labels.join(", "))
     };
     let lines: String = listing.releases.iter().rev().map(line).collect();
     format!("{}\n{ended}{lines}", listing.channel)

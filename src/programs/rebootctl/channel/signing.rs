@@ -1,13 +1,18 @@
 //! The `channel` subcommands that create keys and renew signatures.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use jiff::Timestamp;
+use lockkeeper_core::text::shell_quote;
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes, SigningKeyRole};
+use lockkeeper_releases::routine_report::{ROUTINE_SETTINGS_FILE, timer_of_directory};
 
 use super::{
-    args::{KeyRoleArg, LifetimeArgs},
-    show::format_expiry_warnings,
+    args::{KeyRoleArg, LifetimeArgs, RoutineArgs},
+    show::{format_expiry_warnings, root_fingerprint},
 };
 use crate::{error::CliError, output::print_text};
 
@@ -15,23 +20,50 @@ pub(super) async fn init(
     dir: &Path,
     channels: &[String],
     root_keys: (usize, u64),
-    changes: &LifetimeArgs,
+    (changes, routine): (&LifetimeArgs, &RoutineArgs),
     now: Timestamp,
 ) -> Result<u8, CliError> {
     let mut lifetimes = SignatureLifetimes::default();
     for (role, lifetime) in &changes.valid_for {
         *lifetimes.of_role(*role) = *lifetime;
     }
-    ChannelPublisher::create(dir, channels, root_keys, lifetimes, now).await?;
+    let is_new = !dir.join("public").exists() && !dir.join("keys").exists();
+    if let Some(target) = routine.publish.as_deref().filter(|_| is_new) {
+        super::routine::write_settings(dir, target, channels, routine)?;
+    }
+    if let Err(error) = ChannelPublisher::create(dir, channels, root_keys, lifetimes, now).await {
+        if is_new && routine.publish.is_some() {
+            let _ = fs::remove_file(dir.join(ROUTINE_SETTINGS_FILE));
+        }
+        return Err(error.into());
+    }
+    let fingerprint = root_fingerprint(dir)?;
+    let created = format!("created {} with the channels {}", dir.display(), channels.join(", "));
+    let Some(target) = &routine.publish else {
+        return print_text(&format!(
+            "{created}\n\
+             directory to publish: public/\n\
+             trusted root to install on the machines: public/metadata/1.root.json\n\
+             its fingerprint: {fingerprint}\n\
+             directory to back up: keys/\n\
+             keys to move offline: keys/root-*.pem\n"
+        ));
+    };
+    let dir = dir.canonicalize()?;
+    let (keys, last) = (dir.join("keys"), channels.last().map_or("", String::as_str));
+    let timer = shell_quote(&timer_of_directory(&dir.to_string_lossy()));
     print_text(&format!(
-        "created {} with the channels {}\n\
-         directory to publish: public/\n\
-         trusted root to install on the machines: public/metadata/1.root.json\n\
-         directory to back up: keys/\n\
-         keys to move offline: keys/root-*.pem\n",
-        dir.display(),
-        channels.join(", ")
-    ))
+        "{created}\n\
+         1. Back up {keys}, and move its root-*.pem offline.\n\
+         2. Start the timer:\n     systemctl enable --now {timer}\n\
+         3. On each machine, add this to `rebootctl init` or `join`, with its channel and the address of {target}:\n     \
+         --channel {last} --channel-url URL --channel-root {fingerprint}\n",
+        keys = keys.display()
+    ))?;
+    let published = super::source::publish_channel(&dir, target, now).await;
+    published.map_err(|error| {
+        error.with_note("the channels are created, and the timer tries to publish them again")
+    })
 }
 
 pub(super) async fn refresh(

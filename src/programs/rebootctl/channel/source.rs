@@ -1,6 +1,6 @@
 //! The `channel` subcommands that copy or read a published channel: `publish`, `pull`, `mirror` and `verify`.
 
-use std::{fmt::Write as _, path::Path};
+use std::{collections::BTreeMap, fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
 use lockkeeper_channel::{
@@ -84,14 +84,18 @@ pub(super) async fn verify_channel(
         for name in channel.channel_names() {
             let listing = channel.fetch_listing(&name).await?;
             for offer in &listing.releases {
-                for set in channel.fetch_release(&offer.version).await?.sets {
+                let release = channel.fetch_release(&offer.version).await?;
+                for indexes in release.signed_indexes.values() {
+                    channel.fetch_signed_indexes(indexes).await?;
+                }
+                for set in release.sets {
                     channel.fetch_package_index(&offer.version, &set).await?;
                     if let Some(image) = &set.image {
                         channel.fetch_chunk_index(image).await?;
                     }
                 }
             }
-            text.push_str(&format_channel_listing(&listing, now));
+            text.push_str(&format_channel_listing(&listing, &BTreeMap::new(), now));
         }
         Ok(text + &format_expiry_warnings(&channel.signatures(), now))
     };

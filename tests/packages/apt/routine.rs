@@ -1,0 +1,189 @@
+//! Tests a channel that runs by itself, from a list of packages and an archive to a node's installation.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
+
+use lockkeeper_core::packages::{origin::AllowedOrigins, plan::PackageInclusionReason};
+use lockkeeper_packages::distribution_and_arch;
+use lockkeeper_releases::release::Release;
+use semver::Version;
+
+use super::{
+    archive::{Archive, Package, readable_temp_dir},
+    channel_fixture::{ChannelFixture, concern},
+    kept_packages::{add_and_keep, download, rebootctl},
+    system::System,
+    version_changes,
+};
+
+/// Returns a node with alpha and beta 1.0 from a security archive, and a channel whose list has both.
+async fn fixture() -> ChannelFixture {
+    let (distribution, arch) = distribution_and_arch().await.unwrap();
+    let (id, codename) = (distribution.id, distribution.codename);
+    let (origin, suite) = (id[..1].to_uppercase() + &id[1..], format!("{codename}-security"));
+    let fields =
+        [("Origin", &*origin), ("Label", "Security"), ("Suite", &suite), ("Codename", &suite)];
+    let archive = Archive::with_release_fields(
+        &fields,
+        &["alpha", "beta"].map(|name| Package::new(name, "1.0")),
+    );
+    let node = System::new(&archive);
+    node.write("etc/apt.conf", &(node.read("etc/apt.conf") + "APT::Default-Release \"\";\n"));
+    node.apt(&["update"]);
+    node.apt(&["install", "alpha", "beta"]);
+    let origins = AllowedOrigins::Patterns(vec![format!("o={origin}")]);
+    let fixture =
+        ChannelFixture { dir: readable_temp_dir(), archive, node, trust_packages: true, origins };
+    let dir = fixture.dir.path().join("channel");
+    for part in ["lists", "sources"] {
+        fs::create_dir_all(dir.join(part)).unwrap();
+    }
+    let key = fixture.dir.path().join("key.gpg");
+    fs::write(&key, fixture.archive.public_key()).unwrap();
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+    let line = fixture
+        .archive
+        .source_line()
+        .replace("deb ", &format!("deb [signed-by={}] ", key.display()));
+    fs::write(dir.join(format!("sources/{id}-{codename}.list")), line).unwrap();
+    fs::write(
+        dir.join(format!("lists/{id}-{codename}-{arch}.list")),
+        "\u{feff}alpha\t1.0\r\nbeta # a comment\n",
+    )
+    .unwrap();
+    rebootctl(&fixture, &["init", "stable", "--publish", "../www"]);
+    fixture
+}
+
+fn replace_in_archive(fixture: &ChannelFixture, packages: &[Package]) {
+    for package in packages {
+        fixture.archive.delete_package(package.name());
+    }
+    fixture.archive.publish(packages);
+}
+
+fn latest_release(fixture: &ChannelFixture) -> Release {
+    let publisher = fixture.publisher();
+    let version = publisher.channel_listing("stable").unwrap().releases.pop().unwrap().version;
+    publisher.find_release(&version).unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_dropped_fix_is_installed_with_the_signature_of_its_archive_however_the_source_names_its_key()
+ {
+    let fixture = fixture().await;
+    replace_in_archive(
+        &fixture,
+        &[Package::new("alpha", "1.1").field("Depends", "gamma"), Package::new("gamma", "1.0")],
+    );
+    let said = rebootctl(&fixture, &["run"]);
+    assert!(said.contains("is in stable: 3 packages"), "{said}");
+    assert!(!rebootctl(&fixture, &["run"]).contains("is in stable"));
+    replace_in_archive(&fixture, &[Package::new("alpha", "1.2"), Package::new("gamma", "1.1")]);
+
+    let (trusted, key) = (
+        fixture.node.root().join("etc/apt/trusted.gpg.d/lab.gpg"),
+        fixture.dir.path().join("key.gpg"),
+    );
+    let url = format!("file:{}", fixture.archive.path().display());
+    let embedded =
+        fixture.archive.armored_public_key().replace("\n\n", "\n.\n").replace('\n', "\n ");
+    let deb822 =
+        |keys: &str| format!("# ours\n\nTypes: deb\nURIs: {url}\nSuites: ./\nSigned-By:{keys}\n");
+    let mut previous = PathBuf::from("etc/apt/sources.list");
+    for (file, text) in [
+        ("sources.list", format!("deb {url} ./\n")),
+        (
+            "sources.list.d/a.list",
+            format!("# ours\ndeb [ signed-by={} ] {url} ./\n", key.display()),
+        ),
+        ("sources.list.d/b.sources", deb822(&format!(" {}", key.display()))),
+        ("sources.list.d/c.sources", deb822(&format!("\n {}", embedded.trim_end()))),
+    ] {
+        fs::remove_file(fixture.node.root().join(previous)).unwrap();
+        previous = PathBuf::from("etc/apt").join(file);
+        fixture.node.write(previous.to_str().unwrap(), &text);
+        let (report, _) = fixture.check().await;
+        let plan = report.plan.unwrap_or_else(|| panic!("{file}: {:?}", report.notes));
+        assert_eq!(version_changes(&plan), ["alpha 1.0 1.1", "gamma  1.0"], "{file}");
+        assert_eq!(plan.packages[0].inclusion_reason(), PackageInclusionReason::Security);
+        let _ = fs::remove_file(&trusted);
+    }
+    download(&fixture, &fixture.check().await.0.plan.unwrap());
+    assert_eq!(fixture.update().await.current, Some(latest_release(&fixture).version));
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
+    assert!(rebootctl(&fixture, &["run"]).contains("alpha 1.2 (security)"));
+}
+
+#[tokio::test]
+async fn the_release_key_alone_gets_no_package_and_no_image_installed() {
+    let mut fixture = fixture().await;
+    let fields = fs::read_to_string(fixture.archive.path().join("Release")).unwrap();
+    let fields: Vec<_> = fields
+        .lines()
+        .filter_map(|line| line.split_once(": "))
+        .filter(|(name, _)| *name != "Date")
+        .collect();
+    // Another archive that calls itself the same, and that the publisher is made to trust.
+    let forged = Archive::with_release_fields(
+        &fields,
+        &[Package::new("alpha", "6.6"), Package::new("beta", "1.0")],
+    );
+    let real = std::mem::replace(&mut fixture.archive, forged);
+    fs::write(fixture.dir.path().join("key.gpg"), fixture.archive.public_key()).unwrap();
+    let sources = fs::read_dir(fixture.dir.path().join("channel/sources"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    let paths = [real.path(), fixture.archive.path()].map(|path| path.to_str().unwrap());
+    fs::write(&sources, fs::read_to_string(&sources).unwrap().replace(paths[0], paths[1])).unwrap();
+
+    rebootctl(&fixture, &["run"]);
+    let (report, channel) = fixture.check().await;
+    assert_eq!(report.plan, None);
+    assert!(
+        concern(&channel, "release-incomplete")
+            .contains("alpha:all 6.6 (none of this machine's archives has signed it)")
+    );
+
+    add_and_keep(&fixture, "9000.0.0", &[("alpha", "6.6")]).await;
+    let (report, channel) = fixture.check().await;
+    assert_eq!(report.plan, None);
+    assert!(
+        concern(&channel, "release-incomplete").contains("only its release key vouches for them")
+    );
+
+    fs::write(fixture.dir.path().join("image"), [7; 8192]).unwrap();
+    let archive = "deb [signed-by=/usr/share/keyrings/debian-keyring.gpg] http://127.0.0.1:9 a b";
+    for (version, content) in [
+        ("9000.1.0", &["--image", "../image"][..]),
+        ("9000.2.0", &["--set", "../set.json", "--keep-packages", "--archive", archive]),
+    ] {
+        rebootctl(&fixture, &[&["add", version, "--to", "stable"], content].concat());
+        let (report, channel) = fixture.check().await;
+        assert_eq!((report.plan, channel.current), (None, None::<Version>));
+        let refusal = format!("{version} has a system image or archives of its own");
+        assert!(channel.held.concat().contains(&refusal), "{:?}", channel.held);
+    }
+}
+
+#[tokio::test]
+async fn an_existing_channel_runs_by_itself_with_a_release_key_that_no_earlier_root_names() {
+    let fixture = fixture().await;
+    let dir = fixture.dir.path().join("channel");
+    let settings = fs::read(dir.join("routine.toml")).unwrap();
+    fs::remove_file(dir.join("routine.toml")).unwrap();
+    for part in ["keys", "public", "../www"] {
+        fs::remove_dir_all(dir.join(part)).unwrap();
+    }
+    rebootctl(&fixture, &["init", "stable"]);
+    fs::write(dir.join("routine.toml"), settings).unwrap();
+    let keys = [(); 3].map(|()| {
+        let key = fs::read(dir.join("keys/release.pem")).unwrap();
+        rebootctl(&fixture, &["renew-root"]);
+        key
+    });
+    assert!(keys[0] != keys[1] && keys[1] == keys[2]);
+    assert!(rebootctl(&fixture, &["run"]).contains("is in stable: 2 packages"));
+}
