@@ -233,8 +233,8 @@ verdict_codes! {
     /// no set for this system or a condition that it does not meet.
     ReleaseBlocked = "release-blocked", Warning, "release blocked", not(&[UpToDate]),
         run("Publish a release that mends this. To see what it needs", "rebootctl plan");
-    /// Installed packages that the release does not list have updates. Add a set from such a
-    /// machine to the next release.
+    /// Installed packages that the release does not list have updates. A channel's timer adds
+    /// them to its next release. Without one, add a set from such a machine.
     NotInRelease = "not-in-release", Warning, "not in release", not(&[UpToDate]),
         run("Publish a release that mends this. To see what it needs", "rebootctl plan");
     /// A [signature](publishing.md#keys-and-signatures) of the channel that this machine follows or
@@ -245,6 +245,13 @@ verdict_codes! {
     ChannelExpired: Signatures = "channel-expired", Urgent, "channel must be signed again",
         not(&[UpToDate]),
         about(Channel), run("To sign it again, before you publish it", "rebootctl channel refresh");
+    /// This machine publishes [channels that run by themselves](publishing.md#when-a-release-waits). A
+    /// release is not promoted yet, or a version is left out, and the text says why.
+    ChannelWaits = "channel-waits", Normal, "a release waits";
+    /// The timer of the channels that this machine publishes has failed, or something keeps it from
+    /// making or promoting releases.
+    ChannelStalled = "channel-stalled", Warning, "releases are held up",
+        about(Channel), run("Repair that. To try again at once", "rebootctl channel run");
     /// The channel gets no more releases. Change `channel.name`.
     ChannelEnded = "channel-ended", Stuck, "channel ended", not(&[UpToDate]),
         run("Change channel.name. To apply that", "systemctl reload lockkeeperd");

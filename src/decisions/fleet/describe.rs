@@ -117,6 +117,13 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
             .take(2 * MAX_NODE_RECORD_LIST_ENTRIES)
             .map(shorten)
             .collect(),
+        channel_waits: explanation
+            .also
+            .iter()
+            .filter(|also| also.has_code(VerdictCode::ChannelWaits))
+            .take(2 * MAX_NODE_RECORD_LIST_ENTRIES)
+            .map(|also| line(&also.text))
+            .collect(),
         groups: inputs.groups.to_vec(),
         versions: inputs.versions.clone(),
         staged: state

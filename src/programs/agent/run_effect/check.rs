@@ -114,7 +114,7 @@ pub(super) async fn check_for_updates(
     context.omaha.report_channel_check(context.settings.channel.as_ref(), release.as_ref());
     let (channel, again) =
         channel::complete_channel_report(&context, release, fetch_error.as_ref());
-    let published = published_channels::expiry_verdicts(clock::wall_clock_now());
+    let published = published_channels::verdicts(clock::wall_clock_now());
     let notes = notes.into_iter().chain(no_canary_verdict.flatten()).chain(published).collect();
     let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes {
         notes,

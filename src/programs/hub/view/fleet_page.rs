@@ -203,6 +203,15 @@ impl<'a> FleetPage<'a> {
         self.fleet.groups.iter().filter(|(_, view)| is_busy(view)).collect()
     }
 
+    /// Returns what the channels are waiting for, by the id and the name of the machine that publishes them.
+    fn channel_waits(&self) -> Vec<(&'a String, &'a String, &'a String)> {
+        let waits = self.fleet.machines.iter().flat_map(|(id, machine)| {
+            let waits = machine.report().into_iter().flat_map(|report| &report.channel_waits);
+            waits.map(move |wait| (id, &machine.record.name, wait))
+        });
+        waits.take(ROWS_PER_PAGE).collect()
+    }
+
     fn activity(&self, holder: &LockSlotHolder) -> String {
         match self.fleet.machines.get(&holder.node) {
             _ if holder.is_manual() => format!("locked by hand: {}", holder.reason),
