@@ -226,7 +226,8 @@ verdict_codes! {
     /// [`--keep-packages`](channels.md#where-packages-come-from).
     ReleaseIncomplete = "release-incomplete", Stuck, "release incomplete", not(&[UpToDate]),
         run("Publish a release that mends this. To see what it needs", "rebootctl plan");
-    /// This machine runs a [recalled](rollouts.md) release, and cannot leave it.
+    /// This machine runs a [recalled](rollouts.md) release and cannot leave it, or some packages
+    /// stay as that release has left them.
     ReleaseRecalled = "release-recalled", Stuck, "release recalled", not(&[UpToDate]),
         run("Publish a release that mends this. To see what it needs", "rebootctl plan");
     /// Updates wait, and no release will bring them: the channel has none, or the newer ones have
@@ -321,8 +322,8 @@ verdict_codes! {
     /// running but not confirmed yet. A reboot by lockkeeper would interfere.
     ImageTried = "image-tried", Transient, "image tried";
     /// The staged update would be refused: its release was recalled or failed here, its channel has
-    /// expired, the clock has jumped backwards, or other rules have chosen it. The machine is not
-    /// drained for it, and the next successful check replaces it.
+    /// expired or cannot be read, the clock has jumped backwards, or other rules have chosen it. The
+    /// machine is not drained for it, and the next successful check replaces it.
     PlanRefused = "plan-refused", Transient, "plan refused";
     /// There is [too little memory](small-servers.md#memory) to install the update without the risk
     /// that the kernel kills a service. It begins as soon as there is enough.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::{
     archive::AptArchive,
     choose::ReleaseDirection,
+    journal::{Undo, UndoTarget},
     release::{NodeSystem, Release, ReleasePackage},
     signed_index::KeptPackages,
 };
@@ -70,6 +71,8 @@ pub struct AllowedPackages {
     /// The machine's CPU variant, if the release has no set for it.
     missing_variant: Option<String>,
     direction: ReleaseDirection,
+    /// What takes a recalled release off the node.
+    pub undo: Undo,
     /// Archives that provide the packages, in addition to the node's configured sources.
     pub archives: Vec<AptArchive>,
     pub kept: KeptPackages,
@@ -103,6 +106,7 @@ impl AllowedPackages {
                 .filter(|variant| **variant != set.arch)
                 .cloned(),
             direction,
+            undo: Undo::default(),
             archives: set.archives.clone(),
             kept: KeptPackages::None,
         }
@@ -117,6 +121,7 @@ impl AllowedPackages {
             native_arch: String::new(),
             missing_variant: None,
             direction: ReleaseDirection::Forward,
+            undo: Undo::default(),
             archives: Vec::new(),
             kept: KeptPackages::None,
         }
@@ -128,16 +133,25 @@ impl AllowedPackages {
         self.packages.is_none().then_some(self.description.as_str())
     }
 
-    /// Returns the versions to downgrade to, or nothing if newer installed versions are kept.
-    pub fn downgrade_targets(&self) -> impl Iterator<Item = &ReleasePackage> {
-        self.packages
-            .iter()
-            .flatten()
-            .map(|(_, package)| package)
-            .filter(|_| self.requires_downgrade())
+    pub(super) fn listed(&self) -> impl Iterator<Item = &ReleasePackage> {
+        self.packages.iter().flat_map(BTreeMap::values)
     }
 
-    /// Returns whether installed packages that are newer than the release must be downgraded.
+    /// Returns the version that `package` (`name:arch`) returns to, if it does.
+    #[must_use]
+    pub fn undo_target(&self, package: &str) -> Option<&UndoTarget> {
+        let (name, foreign) = self.split_name_and_arch(package);
+        let mut targets = self.undo.targets.iter();
+        targets.find(|target| target.name == name && self.foreign_arch(&target.arch) == foreign)
+    }
+
+    /// Returns whether installing `version` of `package` (`name:arch`) undoes a recalled release.
+    #[must_use]
+    pub fn returns_to(&self, package: &str, version: &str) -> bool {
+        self.undo_target(package).is_some_and(|target| target.version == version)
+    }
+
+    /// Returns whether what a recalled release has changed must be undone.
     #[must_use]
     pub const fn requires_downgrade(&self) -> bool {
         matches!(self.direction, ReleaseDirection::Rollback | ReleaseDirection::InsteadOfRollback)
@@ -169,6 +183,11 @@ impl AllowedPackages {
         let Some(packages) = &self.packages else {
             return Some(PackageExclusionReason::Everything(&self.description));
         };
+        if let Some(own) = self.undo_target(package).filter(|target| !target.is_listed) {
+            let (release, wanted) = ("the state before the recalled release", &own.version);
+            return (wanted != version)
+                .then_some(PackageExclusionReason::OtherVersion { release, version: wanted });
+        }
         match packages.get(package) {
             None => Some(PackageExclusionReason::NotListed(&self.description)),
             Some(known) if known.version != version => Some(PackageExclusionReason::OtherVersion {
@@ -187,6 +206,9 @@ impl AllowedPackages {
         package: &str,
         sha256: Option<&str>,
     ) -> Option<PackageExclusionReason<'_>> {
+        if self.undo_target(package).is_some_and(|target| !target.is_listed) {
+            return None;
+        }
         let known = self.packages.as_ref()?.get(package)?;
         let same = sha256.is_some_and(|sha256| sha256.eq_ignore_ascii_case(&known.sha256));
         let release = &self.description;
@@ -207,8 +229,11 @@ impl AllowedPackages {
     /// packages.
     fn split_name_and_arch<'p>(&self, package: &'p str) -> (&'p str, Option<&'p str>) {
         let (name, arch) = package.rsplit_once(':').unwrap_or((package, ""));
-        let own = INDEPENDENT_ARCHES.contains(&arch) || arch == self.native_arch;
-        (name, (!own).then_some(arch))
+        (name, self.foreign_arch(arch))
+    }
+
+    pub(super) fn foreign_arch<'p>(&self, arch: &'p str) -> Option<&'p str> {
+        (!INDEPENDENT_ARCHES.contains(&arch) && arch != self.native_arch).then_some(arch)
     }
 
     /// Returns the installed packages whose version differs from the release's. `installed` maps
@@ -228,7 +253,7 @@ impl AllowedPackages {
 
     /// Looks up `package` in a map by `name:arch`, treating native and architecture-independent
     /// builds as the same package.
-    fn find_same_package<'a, T>(
+    pub(super) fn find_same_package<'a, T>(
         &self,
         map: &'a BTreeMap<String, T>,
         package: &str,

@@ -13,15 +13,18 @@ use lockkeeper_core::{
     },
     text::{abbreviated_list, counted_with_verb},
 };
+use semver::Version;
 
 use super::{
     allowed::{AllowedPackages, ReleaseVersionMismatch},
     choose::ReleaseDirection,
+    journal::{Leftover, UndoTarget},
     signed_index::KeptPackages,
 };
 
 /// The maximum number of packages that a verdict names.
 const MAX_NAMED_PACKAGES: usize = 5;
+const NOT_IN_ARCHIVES: &str = "no archive has it";
 
 /// How a node would differ from a release after installing a plan.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -47,14 +50,7 @@ impl AllowedPackages {
         kept_back: &[KeptBackPackage],
     ) -> ReleaseCoverage {
         let unlisted = self.unlisted_packages_verdict(&installed, kept_back);
-        for removal in plan.iter().flat_map(|plan| &plan.removes) {
-            installed.remove(&format!("{}:{}", removal.name, removal.arch));
-        }
-        for change in plan.iter().flat_map(|plan| &plan.packages) {
-            let key = change.name_arch_key();
-            installed.retain(|known, _| !self.is_same_package(known, &key));
-            installed.insert(key, change.to.clone());
-        }
+        self.apply_plan(&mut installed, plan);
         let find_kept = |mismatch: &ReleaseVersionMismatch<'_>| {
             kept_back.iter().find(|kept| self.is_same_package(&package_key(kept), mismatch.package))
         };
@@ -64,7 +60,8 @@ impl AllowedPackages {
             .map(|mismatch| (mismatch, find_kept(&mismatch)))
             .partition(|(mismatch, _)| {
                 is_newer(mismatch)
-                    && (self.direction() == ReleaseDirection::Forward
+                    && !self.returns_to(mismatch.package, &mismatch.wanted.version)
+                    && (self.direction() != ReleaseDirection::Replacement
                         || only_goes_forward(&mismatch.wanted.name))
             });
         let count = missing.len();
@@ -82,6 +79,7 @@ impl AllowedPackages {
         let incomplete = (!missing.is_empty() && !awaits_canary).then(|| {
             let named = missing[..missing.len().min(MAX_NAMED_PACKAGES)].join("; ");
             let remedy = match self.kept {
+                _ if !missing.iter().any(|missing| missing.contains(NOT_IN_ARCHIVES)) => "",
                 KeptPackages::None => {
                     "; only a release made with --keep-packages outlasts the archives"
                 }
@@ -106,6 +104,18 @@ impl AllowedPackages {
         ReleaseCoverage { missing, newer: newer.len(), staying, concerns }
     }
 
+    /// Changes the `installed` versions as `plan` would.
+    pub fn apply_plan(&self, installed: &mut BTreeMap<String, String>, plan: Option<&Plan>) {
+        for removal in plan.iter().flat_map(|plan| &plan.removes) {
+            installed.remove(&format!("{}:{}", removal.name, removal.arch));
+        }
+        for change in plan.iter().flat_map(|plan| &plan.packages) {
+            let key = change.name_arch_key();
+            installed.retain(|known, _| !self.is_same_package(known, &key));
+            installed.insert(key, change.to.clone());
+        }
+    }
+
     fn describe_missing(
         &self,
         mismatch: &ReleaseVersionMismatch<'_>,
@@ -120,10 +130,59 @@ impl AllowedPackages {
             None => match self.kept {
                 KeptPackages::ByReleaseKey(_) => "apt does not choose it",
                 KeptPackages::ByArchives(_) => "none of this machine's archives has signed it",
-                KeptPackages::None | KeptPackages::Untrusted => "no archive has it",
+                KeptPackages::None | KeptPackages::Untrusted => NOT_IN_ARCHIVES,
             },
         };
         format!("{package} {} ({why})", wanted.version)
+    }
+
+    /// Returns what `release` leaves of the recalled one, given the versions that are installed `afterwards`.
+    #[must_use]
+    pub fn leftovers(
+        &self,
+        release: &Version,
+        afterwards: &BTreeMap<String, String>,
+        kept_back: &[KeptBackPackage],
+    ) -> Vec<Leftover> {
+        let leftover = |target: &UndoTarget| {
+            let UndoTarget { name, arch, version: wanted, .. } = target;
+            let package = format!("{name}:{arch}");
+            let version = self.find_same_package(afterwards, &package).cloned();
+            let kept = kept_back.iter().find(|kept| kept.name == *name && kept.version == *wanted);
+            let why = kept.map_or(NOT_IN_ARCHIVES, |kept| &kept.why.text);
+            let text = format!("{name} is not back at {wanted} ({why})");
+            (version == target.installed).then(|| Leftover {
+                release: release.clone(),
+                package,
+                version,
+                text,
+            })
+        };
+        self.undo.targets.iter().filter_map(leftover).collect()
+    }
+
+    /// Reports those of the `leftovers` that are still as the recalled release has left them.
+    #[must_use]
+    pub fn leftovers_verdict(
+        &self,
+        leftovers: &[Leftover],
+        installed: &BTreeMap<String, String>,
+    ) -> Option<Verdict> {
+        let is_left = |left: &&Leftover| {
+            self.find_same_package(installed, &left.package) == left.version.as_ref()
+        };
+        let texts: Vec<&str> = leftovers.iter().filter(is_left).map(|left| &*left.text).collect();
+        (!texts.is_empty()).then(|| {
+            let (named, more) = texts.split_at(texts.len().min(MAX_NAMED_PACKAGES));
+            let more =
+                if more.is_empty() { String::new() } else { format!("; and {} more", more.len()) };
+            let named = named.join("; ") + &more;
+            let text = format!(
+                "{} does not undo all of the recalled release: {named}",
+                self.description()
+            );
+            Verdict::new(VerdictCode::ReleaseRecalled, text)
+        })
     }
 
     /// Reports the installed packages that the release does not list, if any of them has an update.

@@ -19,6 +19,7 @@ pub mod edit;
 pub mod graph;
 pub mod held;
 pub mod index;
+pub mod journal;
 pub mod listing;
 pub mod omaha;
 pub mod pacing;
@@ -34,5 +35,6 @@ pub mod routine_report;
 pub mod sets;
 pub mod signatures;
 pub mod signed_index;
+pub mod undo;
 
 pub use document::{ChannelDocumentError, InvalidDocumentValue, InvalidSystemImage};

@@ -80,6 +80,11 @@ impl DataPackages {
         Ok(self)
     }
 
+    /// Returns whether `package` belongs to a product that keeps data.
+    pub(crate) fn includes(&self, package: &str) -> bool {
+        self.products.values().any(|product| product.includes(package))
+    }
+
     /// Returns the data step that installing `new` would be. A package that is not `installed` is
     /// compared with the others of its product, because some names contain the series.
     #[must_use]

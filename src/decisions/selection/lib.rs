@@ -13,6 +13,7 @@ use lockkeeper_core::{
             AllowedOrigins, AllowedOriginsError, AptArchiveIdentity, LinuxDistribution,
             OriginPattern,
         },
+        plan::PackageRemoval,
     },
 };
 use lockkeeper_releases::allowed::AllowedPackages;
@@ -207,6 +208,13 @@ impl PackageSelectionRules {
             Some(KeepBackReason { needs_person: true, ..KeepBackReason::new(why.code, text) })
         };
         self.origin_rejection(candidate.releases).or_else(by_release).or_else(by_common_rules)
+    }
+
+    /// Returns the packages that a recalled release has added, except those that keep data, which may have been
+    /// converted for them.
+    pub fn brought_by_recalled_release(&self) -> impl Iterator<Item = &PackageRemoval> {
+        let brought = self.release.iter().flat_map(|release| &release.undo.brought);
+        brought.filter(|package| !self.common.data_steps.known.includes(&package.name))
     }
 
     /// Checks the digest of an otherwise allowed package against the channel's release. Returns the

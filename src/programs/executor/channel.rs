@@ -28,7 +28,7 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
-use lockkeeper_packages::{self as packages, PackageError, plans};
+use lockkeeper_packages::{self as packages, PackageError, going_back, plans};
 use lockkeeper_releases::{
     allowed::AllowedPackages,
     choose::ChannelNodeFacts,
@@ -199,6 +199,7 @@ pub async fn evaluate_channel(
     let ChannelCheckResult {
         release,
         direction,
+        undone,
         kept,
         channel: verified,
         recalled,
@@ -242,6 +243,12 @@ pub async fn evaluate_channel(
         KeptPackages::ByReleaseKey(_) if !channel.trust_packages => KeptPackages::Untrusted,
         kept => kept,
     };
+    let journal = going_back::update_journal(layout, |_| ());
+    if let Some(undone) = &undone {
+        let installed =
+            package_manager::detect_package_manager(layout)?.installed_versions().await?;
+        allowed.undo = allowed.find_undo(undone, &journal, &system, &installed);
+    }
     let release = release.filter(|_| allowed.blocked_reason().is_none());
     if let Some(why) = allowed.blocked_reason()
         && !report.held.iter().any(|held| held == why)

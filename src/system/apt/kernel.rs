@@ -192,7 +192,7 @@ pub(super) fn bootable_kernels(
 /// module packages freely (`linux-main-modules-zfs-RELEASE`), so every package for the release
 /// counts, except those that a kernel can run without, such as headers.
 #[must_use]
-pub(crate) fn is_needed_by_kernel(package: &str, release: &str) -> bool {
+pub fn is_needed_by_kernel(package: &str, release: &str) -> bool {
     let optional_parts = ["headers", "tools", "cloud-tools", "buildinfo", "perf", "doc"];
     let part = package.strip_prefix("linux-").and_then(|rest| rest.strip_suffix(release));
     part.and_then(|part| part.strip_suffix('-')).is_some_and(|part| !optional_parts.contains(&part))

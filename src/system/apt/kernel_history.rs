@@ -59,7 +59,20 @@ impl KernelHistory {
         let added = plan.packages.iter().filter(|package| package.from.is_none());
         let names =
             added.map(|package| &package.name).filter(|name| is_needed_by_kernel(name, running));
-        Self { rolled_back: names.cloned().collect(), tries: 0, ..self }
+        self.with_unwanted(names.cloned().collect())
+    }
+
+    /// Notes that these packages of a kernel are to be removed once another kernel runs.
+    #[must_use]
+    pub fn with_unwanted(self, packages: Vec<String>) -> Self {
+        Self { rolled_back: packages, tries: 0, ..self }
+    }
+
+    /// Returns whether the kernel `release` has been left, and only waits for its removal.
+    #[must_use]
+    pub fn is_about_to_remove(&self, release: &str) -> bool {
+        self.should_resume_removal()
+            && self.removable_after_rollback().iter().any(|name| is_needed_by_kernel(name, release))
     }
 
     /// Returns the packages of a rolled-back kernel, once another kernel runs.

@@ -27,6 +27,7 @@ mod duplicate_versions;
 mod etckeeper;
 pub mod exact;
 mod footprint;
+mod going_back;
 pub(crate) mod hidden;
 mod hints;
 mod hooks;

@@ -18,6 +18,7 @@ pub struct PolicyTable(BTreeMap<String, PackagePolicy>);
 /// The candidate and the available versions of one package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct PackagePolicy {
+    installed: Option<String>,
     candidate: Option<String>,
     /// The highest repository priority for the package, and the newest version with that priority.
     best: Option<(i32, String)>,
@@ -61,6 +62,17 @@ impl PolicyTable {
     ) -> &[AptArchiveIdentity] {
         let versions = self.find_package_policy(name, arch).map(|package| &package.versions);
         versions.and_then(|versions| versions.get(version)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the versions that apt knows of a package, except the installed one.
+    pub(crate) fn uninstalled_versions(
+        &self,
+        name: &str,
+        arch: &str,
+    ) -> impl Iterator<Item = &String> {
+        self.find_package_policy(name, arch).into_iter().flat_map(|package| {
+            package.versions.keys().filter(|version| package.installed.as_ref() != Some(version))
+        })
     }
 
     /// Returns the version that apt would install.
@@ -168,7 +180,9 @@ fn parse_apt_policy_table(text: &str, files: &BTreeMap<String, ConfiguredArchive
             continue;
         }
         let package = table.0.entry(name.clone()).or_default();
-        if let Some(candidate) = line.strip_prefix("  Candidate: ") {
+        if let Some(installed) = line.strip_prefix("  Installed: ") {
+            package.installed = Some(installed.to_owned());
+        } else if let Some(candidate) = line.strip_prefix("  Candidate: ") {
             package.candidate = Some(candidate.to_owned()).filter(|version| version != "(none)");
         } else if let Some(rest) = line
             .strip_prefix(" *** ")

@@ -20,7 +20,7 @@ use lockkeeper_core::{
     },
 };
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
-use lockkeeper_packages::{durable, plans};
+use lockkeeper_packages::{durable, going_back::GoingBack, plans};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -251,6 +251,9 @@ pub async fn local_repository_install_command(
         if KernelPart::parse(&package.name).is_some_and(KernelPart::has_optional_modules) {
             apt_get = apt_get.args(["--mark-auto", &package.name]);
         }
+    }
+    if let Some(going_back) = GoingBack::load(&repository.dir)? {
+        apt_get = apt_get.args(going_back.restored);
     }
     if repository.removes.is_empty() {
         return Ok(apt_get.arg("--no-remove"));

@@ -28,7 +28,7 @@ use super::{
     source_packages::SourcePackages,
     uris::{self, PackageDownload},
 };
-use crate::{kernel_modules, releases, unused};
+use crate::{going_back, kernel_modules, releases, unused};
 
 /// Resolves the plan that the private lists and `rules` allow, or its first batch if it does not fit on
 /// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
@@ -110,7 +110,7 @@ async fn resolve_under_rules(
     });
     let mut search = UpgradeSearch::begin(layout, rules, phased, policy_with_stale).await?;
     search.resolve_until_allowed().await?;
-    let mut proposal = search.proposal.clone();
+    let mut proposal = going_back::remove_brought_packages(&search).await?;
     if let Some(policy) = cleanup.filter(|_| !proposal.installs.is_empty()) {
         match unused::find_unused_packages(&search, policy).await {
             Ok(names) => proposal.removes.extend(names),

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
     deb_version,
-    forward_only::{is_grub, is_shim, only_goes_forward},
+    forward_only::{is_grub, is_shim},
     kept_back::{KeepBackCode, KeepBackReason},
     kernel_name::KernelPart,
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_releases::allowed::AllowedPackages;
+use lockkeeper_releases::journal::UndoTarget;
 use lockkeeper_selection::{
     CandidatePackage, PackageSelectionRules, kernel_modules::is_replaced_driver,
     removal::PackageRemovalObstacle,
@@ -58,7 +58,7 @@ pub(super) struct UpgradeSearch<'a> {
     /// The apt-get subcommand to simulate: [`APT_DIST_UPGRADE_ARGS`] or [`APT_UPGRADE_ARGS`].
     command: &'static [&'static str],
     /// The names of the completely installed packages.
-    installed: Vec<String>,
+    pub installed: Vec<String>,
     /// Packages that apt is asked to install too, for as long as it can.
     additions: Vec<String>,
 }
@@ -88,8 +88,9 @@ impl<'a> UpgradeSearch<'a> {
         // A new NVIDIA driver has to remove the modules of the old one. Other removals are refused later.
         let has_driver =
             installed.iter().any(|name| KernelPart::parse(name).is_some_and(KernelPart::is_driver));
-        let command =
-            if rules.removals || has_driver { APT_DIST_UPGRADE_ARGS } else { APT_UPGRADE_ARGS };
+        let may_remove =
+            rules.removals || has_driver || rules.brought_by_recalled_release().next().is_some();
+        let command = if may_remove { APT_DIST_UPGRADE_ARGS } else { APT_UPGRADE_ARGS };
         let all = simulate_apt_get(layout, command, phased, VersionVisibility::Everything).await?;
         let mut search = Self {
             layout,
@@ -105,8 +106,14 @@ impl<'a> UpgradeSearch<'a> {
             installed,
             additions: Vec::new(),
         };
-        for package in rules.release.iter().flat_map(AllowedPackages::downgrade_targets) {
-            search.constraints.prefer(&package.name, &package.arch, &package.version);
+        for (target, is_available) in find_undo_targets(layout, rules).await? {
+            let UndoTarget { name, arch, version, installed, .. } = target;
+            if is_available {
+                search.constraints.prefer(name, arch, version);
+                search.additions.extend(installed.is_none().then(|| format!("{name}:{arch}")));
+            } else {
+                search.constraints.hide(name, arch, version);
+            }
         }
         if !search.constraints.is_empty() {
             search.simulate_again().await?;
@@ -120,7 +127,7 @@ impl<'a> UpgradeSearch<'a> {
         let (layout, rules) = (self.layout, self.rules);
         let mut tried_modules = BTreeSet::new();
         for _ in 0..MAX_RESOLVER_ROUNDS {
-            if self.hide_reinstalls() {
+            if self.hide_reinstalls() || self.hide_kept_beyond_release().await? {
                 self.simulate_again().await?;
                 continue;
             }
@@ -130,8 +137,12 @@ impl<'a> UpgradeSearch<'a> {
             }
             let planned: Vec<&str> =
                 self.proposal.installs.iter().map(|install| &*install.name).collect();
-            let is_obsolete =
-                |name: &str| rules.replaces_drivers && is_replaced_driver(name, &planned);
+            let is_obsolete = |name: &str| {
+                let is_brought =
+                    rules.brought_by_recalled_release().any(|package| package.name == name);
+                (rules.replaces_drivers && is_replaced_driver(name, &planned))
+                    || (is_brought && KernelPart::parse(name).is_none())
+            };
             let refused_removals =
                 removals::find_refused_removals(layout, rules, &self.proposal.removes, is_obsolete)
                     .await?;
@@ -200,6 +211,36 @@ impl<'a> UpgradeSearch<'a> {
         found
     }
 
+    /// Hides the versions above the release's of the packages that apt keeps back, and returns whether there were
+    /// any. apt tries only the newest version, which may need what the release's does not.
+    async fn hide_kept_beyond_release(&mut self) -> Result<bool, AptError> {
+        let Some(release) = &self.rules.release else { return Ok(false) };
+        let key =
+            |name: &String| if name.contains(':') { name.clone() } else { format!("{name}:all") };
+        let wanted: Vec<_> =
+            self.proposal.kept.iter().filter_map(|name| release.find_package(&key(name))).collect();
+        if wanted.is_empty() {
+            return Ok(false);
+        }
+        let policy = releases::query_apt_policy(
+            self.layout,
+            wanted.iter().map(|package| package.name_arch_key()),
+        )
+        .await?;
+        let mut found = false;
+        for package in wanted {
+            let (name, arch) = (&package.name, &package.arch);
+            for version in policy.uninstalled_versions(name, arch) {
+                if deb_version::compare_deb_versions(version, &package.version).is_gt()
+                    && !release.returns_to(&package.name_arch_key(), version)
+                {
+                    found |= self.constraints.hide(name, arch, version);
+                }
+            }
+        }
+        Ok(found)
+    }
+
     pub(super) async fn write_constraints(&self) -> Result<(), AptError> {
         hidden::write_resolver_constraints(self.layout, &self.constraints).await
     }
@@ -220,6 +261,26 @@ impl<'a> UpgradeSearch<'a> {
         let command = [self.command, &additions, more].concat();
         simulate_apt_get(self.layout, &command, self.phased, VersionVisibility::WithoutHidden).await
     }
+}
+
+/// Returns the versions that packages return to after a recall, and for each whether it can be downloaded.
+pub(super) async fn find_undo_targets<'a>(
+    layout: &SystemPathLayout,
+    rules: &'a PackageSelectionRules,
+) -> Result<Vec<(&'a UndoTarget, bool)>, AptError> {
+    let targets = rules.release.as_ref().map_or(&[][..], |release| &release.undo.targets);
+    if targets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let keys = targets.iter().map(|target| format!("{}:{}", target.name, target.arch));
+    let policy = releases::query_apt_policy(layout, keys).await?;
+    // A carried index lists its whole archive, but the channel has only the files of the release.
+    let carried = format!("file:{}", layout.carried_indexes_dir().display());
+    let is_available = |UndoTarget { name, arch, version, is_listed, .. }: &UndoTarget| {
+        let archives = policy.archives_offering_version(name, arch, version);
+        archives.iter().any(|archive| *is_listed || !archive.base.starts_with(&carried))
+    };
+    Ok(targets.iter().map(|target| (target, is_available(target))).collect())
 }
 
 fn not_converging_error() -> AptError {
@@ -265,17 +326,10 @@ async fn find_versions_rejected_by_rules(
             (pinned || install.is_downgrade())
                 .then(|| KeepBackReason::new(KeepBackCode::Downgrade, text))
         };
-        let allows_downgrades =
-            rules.release.as_ref().is_some_and(AllowedPackages::requires_downgrade);
-        let older = || match older()? {
-            why if !allows_downgrades => Some(why),
-            why => (install.is_downgrade() && only_goes_forward(&install.name)).then(|| {
-                KeepBackReason::new(
-                    why.code,
-                    "it stays, because the machine may no longer boot with an older version",
-                )
-            }),
-        };
+        let package = format!("{}:{}", install.name, install.arch);
+        let goes_back =
+            rules.release.as_ref().is_some_and(|release| release.returns_to(&package, &install.to));
+        let older = || older().filter(|_| !goes_back);
         // A package that is pinned to a source must not move to another source during an outage.
         let reserved = || {
             let preferred = search.policy_with_stale.candidate(&install.name, &install.arch)?;

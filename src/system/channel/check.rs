@@ -4,12 +4,13 @@
 use jiff::Timestamp;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_releases::{
-    choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
+    choose::{ChannelNodeFacts, ReleaseChoice, ReleaseDirection, choose_release},
     listing::{ChannelListing, POLL_SECONDS},
     release::{Release, ReleaseSystemSet},
     report::ChannelCheckReport,
     signatures::expiry_warning,
     signed_index::KeptPackages,
+    undo::UndoneReleases,
 };
 use semver::Version;
 use tough::Transport;
@@ -26,6 +27,8 @@ pub struct ChannelCheckResult {
     /// release. `None` if nothing may be installed.
     pub release: Option<Release>,
     pub direction: ReleaseDirection,
+    /// The releases whose changes the node has to undo.
+    pub undone: Option<UndoneReleases>,
     /// What vouches for the release's packages for this node, if the channel keeps them.
     pub kept: KeptPackages,
     /// The installed release and the reason, if it was recalled.
@@ -71,6 +74,7 @@ where
     {
         kept = fetch_kept_index(&channel, release, set).await?;
     }
+    let undone = fetch_undone_releases(&channel, &listing, &choice).await?;
     let target = choice.target.map(|offer| offer.version.clone());
     let target_release = release.as_ref().filter(|_| target.is_some());
     let report = ChannelCheckReport {
@@ -89,6 +93,7 @@ where
     Ok(ChannelCheckResult {
         release,
         direction: choice.direction,
+        undone,
         kept,
         recalled: choice
             .recalled
@@ -113,6 +118,30 @@ async fn fetch_kept_index(
         Some(_) if channel.is_release_key_online() => KeptPackages::Untrusted,
         Some(index) => KeptPackages::ByReleaseKey(index.into()),
     })
+}
+
+async fn fetch_undone_releases(
+    channel: &VerifiedChannel,
+    listing: &ChannelListing,
+    choice: &ReleaseChoice<'_>,
+) -> Result<Option<UndoneReleases>, ChannelError> {
+    let (Some(_), Some(recalled), Some(back_to)) =
+        (choice.target, choice.recalled, choice.rollback_target)
+    else {
+        return Ok(None);
+    };
+    let (recalled, back_to) = (recalled.version.clone(), back_to.version.clone());
+    let mut documents = Vec::new();
+    let versions = listing.releases.iter().map(|offer| &offer.version);
+    for version in versions.filter(|version| **version > back_to && **version <= recalled) {
+        match channel.fetch_release(version).await {
+            Ok(release) => documents.push(release),
+            // One lost file must not keep back a recall.
+            Err(error) if error.is_not_found => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some(UndoneReleases { back_to, recalled, documents }))
 }
 
 /// Returns the verdicts about the channel itself, which are the same on all its nodes.

@@ -50,6 +50,7 @@ pub mod error;
 pub mod failing;
 pub mod faulty;
 pub mod file_system;
+pub mod going_back;
 pub mod held_space;
 pub mod locks;
 pub mod log;
@@ -151,6 +152,8 @@ pub struct ResolvedUpdates {
     pub warnings: Vec<Verdict>,
     /// Identifies the pins under which the plan was selected, if the package manager has pins.
     pub digest_of_pins: Option<String>,
+    /// Set if the plan undoes a recalled release.
+    pub going_back: Option<going_back::GoingBack>,
 }
 
 /// The state that a plan's packages must be in to count as healthy.

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
-use lockkeeper_config::settings::{ChannelSettings, NoRollbackPolicy, PackageSettings, Settings};
+use lockkeeper_config::settings::{
+    ChannelSettings, NoRollbackPolicy, PackageSettings, RemovalPolicy, Settings,
+};
 use lockkeeper_core::packages::{kept_back::KeepBackCode, origin::AllowedOrigins, plan::Plan};
 use lockkeeper_executor::{
     UpdateSettings,
@@ -38,6 +40,7 @@ pub struct ChannelFixture {
     pub node: System,
     pub trust_packages: bool,
     pub origins: AllowedOrigins,
+    pub removals: RemovalPolicy,
 }
 
 /// Returns a release's package set for the host's distribution and architecture.
@@ -62,7 +65,14 @@ impl ChannelFixture {
         ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, clock::wall_clock_now())
             .await
             .unwrap();
-        Self { dir, archive, node, trust_packages: true, origins: AllowedOrigins::All }
+        Self {
+            dir,
+            archive,
+            node,
+            trust_packages: true,
+            origins: AllowedOrigins::All,
+            removals: RemovalPolicy::Refuse,
+        }
     }
 
     pub fn publisher(&self) -> ChannelPublisher {
@@ -139,17 +149,23 @@ impl ChannelFixture {
         ChannelDirs { spool, state_dir: self.dir.path().join("memory") }
     }
 
-    /// Checks for updates as the executor's `Check` method does.
-    pub async fn check(&self) -> (UpdateCheckReport, ChannelCheckReport) {
-        let followed = ChannelSettings {
+    pub fn channel_settings(&self) -> ChannelSettings {
+        ChannelSettings {
             name: "stable".to_owned(),
             urls: Vec::new(),
             root: self.dir.path().join("channel/public/metadata/1.root.json"),
             trust_packages: self.trust_packages,
             ..ChannelSettings::default()
+        }
+    }
+
+    /// Checks for updates as the executor's `Check` method does.
+    pub async fn check(&self) -> (UpdateCheckReport, ChannelCheckReport) {
+        let packages = PackageSettings {
+            origins: self.origins.clone(),
+            removals: self.removals,
+            ..Settings::default().packages
         };
-        let packages =
-            PackageSettings { origins: self.origins.clone(), ..Settings::default().packages };
         let rules = UpdateSettings {
             defers_reboots: false,
             packages,
@@ -157,7 +173,7 @@ impl ChannelFixture {
             canary_group: None,
             selection_fingerprint: RULES_ID.to_owned(),
             containers: Settings::default().containers,
-            channel: Some(followed),
+            channel: Some(self.channel_settings()),
             download: Settings::default().download,
         };
         let (layout, places) = (&self.node.layout, self.places());
@@ -191,7 +207,8 @@ impl ChannelFixture {
 
     /// Checks for updates, installs the plan, and returns the channel report of a second check.
     pub async fn update(&self) -> ChannelCheckReport {
-        let plan = self.check().await.0.plan.expect("a plan");
+        let (report, release) = self.check().await;
+        let plan = report.plan.unwrap_or_else(|| panic!("no plan: {release:?}"));
         self.stage_and_apply(&plan).await;
         let (report, release) = self.check().await;
         assert_eq!(report.plan, None);

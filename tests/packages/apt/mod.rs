@@ -27,6 +27,7 @@ mod kernels;
 mod other_writers;
 mod plan_details;
 mod quarantine;
+mod recalls;
 mod releases;
 mod removals;
 mod requested_rollback;

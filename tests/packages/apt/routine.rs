@@ -2,6 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
+use lockkeeper_config::settings::RemovalPolicy;
 use lockkeeper_core::packages::{origin::AllowedOrigins, plan::PackageInclusionReason};
 use lockkeeper_packages::distribution_and_arch;
 use lockkeeper_releases::release::Release;
@@ -31,8 +32,8 @@ async fn fixture() -> ChannelFixture {
     node.apt(&["update"]);
     node.apt(&["install", "alpha", "beta"]);
     let origins = AllowedOrigins::Patterns(vec![format!("o={origin}")]);
-    let fixture =
-        ChannelFixture { dir: readable_temp_dir(), archive, node, trust_packages: true, origins };
+    let (dir, removals) = (readable_temp_dir(), RemovalPolicy::Refuse);
+    let fixture = ChannelFixture { dir, archive, node, trust_packages: true, origins, removals };
     let dir = fixture.dir.path().join("channel");
     for part in ["lists", "sources"] {
         fs::create_dir_all(dir.join(part)).unwrap();
@@ -112,6 +113,42 @@ async fn a_dropped_fix_is_installed_with_the_signature_of_its_archive_however_th
     assert_eq!(fixture.update().await.current, Some(latest_release(&fixture).version));
     assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
     assert!(rebootctl(&fixture, &["run"]).contains("alpha 1.2 (security)"));
+}
+
+#[tokio::test]
+async fn a_recall_goes_back_to_dropped_versions_whose_files_the_channel_has() {
+    let fixture = fixture().await;
+    let install_next_release = async || {
+        rebootctl(&fixture, &["run"]);
+        download(&fixture, &fixture.check().await.0.plan.unwrap());
+        fixture.update().await.current.unwrap().to_string()
+    };
+    let version_1 = ["dropped", "offered"].map(|name| Package::new(name, "1.0"));
+    fixture.archive.publish(&version_1);
+    replace_in_archive(&fixture, &[Package::new("alpha", "1.1")]);
+    let good = install_next_release().await;
+
+    // The good release's index has these two, and the release itself does not.
+    fixture.node.apt(&["update"]);
+    fixture.node.apt(&["install", "dropped", "offered"]);
+    let lists = fixture.dir.path().join("channel/lists");
+    let list = fs::read_dir(lists).unwrap().next().unwrap().unwrap().path();
+    fs::write(list, "alpha\nbeta\ndropped\noffered\n").unwrap();
+    let alpha = Package::new("alpha", "1.2").field("Depends", "gamma");
+    replace_in_archive(&fixture, &[alpha, Package::new("dropped", "1.1")]);
+    fixture.archive.publish(&[Package::new("gamma", "1.0"), Package::new("offered", "1.1")]);
+    let bad = install_next_release().await;
+
+    let said = rebootctl(&fixture, &["recall", &bad, "--reason", "bad", "--back-to", &good]);
+    assert!(said.contains("1 package is downgraded, from the channel"), "{said}");
+    let mut plan = fixture.check().await.0.plan.unwrap();
+    assert_eq!(version_changes(&plan), ["alpha 1.2 1.1", "offered 1.1 1.0"]);
+    plan.packages.truncate(1);
+    download(&fixture, &plan);
+    let channel = fixture.update().await;
+    assert_eq!(fixture.node.version("gamma"), "");
+    let text = concern(&channel, "release-recalled");
+    assert!(text.ends_with(": dropped is not back at 1.0 (no archive has it)"), "{text}");
 }
 
 #[tokio::test]

@@ -64,6 +64,14 @@ async fn a_release_for_other_systems_hides_no_earlier_one_and_is_no_barrier() {
 }
 
 #[tokio::test]
+async fn a_newer_version_that_apt_keeps_back_does_not_hide_the_releases() {
+    let fixture = ChannelFixture::new().await;
+    fixture.archive.publish(&[Package::new("alpha", "2.0").field("Depends", "nowhere")]);
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
+}
+
+#[tokio::test]
 async fn packages_that_are_in_no_release_are_counted() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;

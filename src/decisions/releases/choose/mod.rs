@@ -71,10 +71,10 @@ pub enum ReleaseDirection {
     /// It has a lower version, but was published after the installed one, which was recalled. It
     /// applies only if it downgrades nothing.
     Replacement,
-    /// The recall of the installed release names it. Newer packages are downgraded.
+    /// The recall of the installed release names it. What that release has changed is undone.
     Rollback,
-    /// It is later than the installed release, whose recall names a rollback. Newer packages are downgraded
-    /// here too, because they are what was recalled.
+    /// It is later than the installed release, whose recall names a rollback. What that release has changed
+    /// is undone here too, unless this one has the same or newer versions.
     InsteadOfRollback,
 }
 
@@ -86,6 +86,8 @@ pub struct ReleaseChoice<'a> {
     pub direction: ReleaseDirection,
     /// The release that is installed on the node, wholly or in part, if it was recalled.
     pub recalled: Option<&'a ReleaseOffer>,
+    /// The release that its recall leads back to.
+    pub rollback_target: Option<&'a ReleaseOffer>,
     /// Newer releases that are held back, newest first, and a note if the installed release is
     /// recalled or a dead end.
     pub held: Vec<HeldRelease>,
@@ -164,7 +166,7 @@ pub fn choose_release<'a>(
         Some(direction) if rollback_target.is_none() || target == rollback_target => direction,
         Some(_) => ReleaseDirection::InsteadOfRollback,
     };
-    ReleaseChoice { target, direction, recalled, held }
+    ReleaseChoice { target, direction, recalled, rollback_target, held }
 }
 
 /// Returns why the node may not install `offer`, neither as an update nor as a rollback.

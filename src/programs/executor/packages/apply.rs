@@ -17,6 +17,7 @@ use lockkeeper_packages::{
 
 use super::{
     blocker::PlanBlocker,
+    going_back,
     transaction::{PackageTransactionUnit, TransactionRunError},
 };
 use crate::{
@@ -100,6 +101,9 @@ pub(crate) async fn find_plan_blocker(
         ))? > 0 =>
         {
             Ok(None)
+        }
+        None if or_dbus_package_error(going_back::is_for_another_kernel(layout, id))? => {
+            Ok(Some(PlanBlocker::KernelChanged))
         }
         None => {
             let volatile =

@@ -25,6 +25,8 @@ pub enum PlanBlocker {
     /// The plan's release may not be installed any more.
     #[error(transparent)]
     Release(ChannelPlanObstacle),
+    #[error("the plan that undoes the recalled release was made for another kernel")]
+    KernelChanged,
     /// The state of the image slots forbids the installation.
     #[error(transparent)]
     Slots(slots::ImageSlotRefusal),

@@ -6,7 +6,9 @@ use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_core::{error::format_error_chain, packages::plan::Plan};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
-use lockkeeper_packages::{PackageError, ResolvedUpdates, SelectionCriteria, batch_marker, plans};
+use lockkeeper_packages::{
+    PackageError, ResolvedUpdates, SelectionCriteria, batch_marker, going_back::GoingBack, plans,
+};
 use lockkeeper_releases::allowed::AllowedPackages;
 use lockkeeper_selection::{canary::SoakedVersions, data_steps::DataStepRule};
 
@@ -46,19 +48,30 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { mut plan, is_batch, kept_back, named, warnings, digest_of_pins, .. } =
-        match by_image {
-            ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
-            ControlFlow::Continue(()) => {
-                resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
-            }
-        };
+    let ResolvedUpdates {
+        mut plan,
+        is_batch,
+        kept_back,
+        named,
+        warnings,
+        digest_of_pins,
+        going_back,
+        ..
+    } = match by_image {
+        ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
+        ControlFlow::Continue(()) => {
+            resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
+        }
+    };
     if let Some(plan) = &mut plan {
         let release = offer.and_then(|offer| offer.allowed_release().cloned());
         plan.release = release.as_ref().map(|release| release.version.to_string());
         let rules_id = &settings.selection_fingerprint;
         plans::store_plan(layout, plan, rules_id, digest_of_pins, release.as_ref())?;
         batch_marker::set_batch(layout, &plan.id, is_batch)?;
+        if !plans::is_transaction_under_way(layout, &plan.id)? {
+            GoingBack::store(going_back.as_ref(), &layout.plan_dir(&plan.id))?;
+        }
     }
     let reboot = evidence::reboot_evidence(layout).await;
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();

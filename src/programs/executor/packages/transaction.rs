@@ -284,7 +284,7 @@ async fn attempt_transaction(
     }
 }
 
-/// Pins the working kernel before an installation, and returns to it after a rollback.
+/// Pins the working kernel before an installation, and returns to it after a rollback or a recall.
 async fn attempt_with_kernel_pin(
     layout: &SystemPathLayout,
     manager: &dyn PackageManager,
@@ -301,13 +301,14 @@ async fn attempt_with_kernel_pin(
         return TransactionOutcome::Refused { reason: reason(error) };
     }
     let outcome = manager.attempt_transaction(id, direction, lock_timeout).await;
-    if let (TransactionDirection::Rollback, TransactionOutcome::Complete, Some(plan)) =
-        (direction, &outcome, &plan)
-        && let Err(error) = kernel_trial::leave_kernel_after_rollback(layout, plan).await
-    {
-        return TransactionOutcome::Failed { reason: reason(error) };
-    }
-    outcome
+    let (TransactionOutcome::Complete, Some(plan)) = (&outcome, &plan) else { return outcome };
+    let left = match direction {
+        TransactionDirection::Apply => kernel_trial::leave_recalled_kernel(layout, id).await,
+        TransactionDirection::Rollback => {
+            kernel_trial::leave_kernel_after_rollback(layout, plan).await
+        }
+    };
+    left.map_or_else(|error| TransactionOutcome::Failed { reason: reason(error) }, |()| outcome)
 }
 
 /// Returns why a plan must not be installed, whatever the package manager thinks of it.

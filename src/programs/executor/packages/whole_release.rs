@@ -7,7 +7,7 @@ use lockkeeper_core::packages::{
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
 
-use super::staged_plan::staged_plan_to_keep;
+use super::{going_back, staged_plan::staged_plan_to_keep};
 use crate::channel::ChannelOffer;
 
 /// Replaces a plan that covers only a part of the release: by the staged plan if that covers all of it, or else
@@ -39,6 +39,7 @@ pub(super) async fn plan_all_or_nothing(
         }
     }
     offer.record_coverage(coverage);
+    found.going_back = going_back::complete_plan(layout, offer, found, &installed);
     Ok(())
 }
 

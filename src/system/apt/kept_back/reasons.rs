@@ -10,7 +10,7 @@ use lockkeeper_core::packages::{
 
 use super::diagnose::{self, unmet_recommends_reason};
 use crate::{
-    AptError,
+    AptError, going_back,
     installed::{self, DpkgPackage},
     pinned, releases,
     search::{APT_DIST_UPGRADE_ARGS, UpgradeSearch, VersionVisibility, simulate_apt_get},
@@ -44,11 +44,17 @@ pub(crate) async fn explain_kept_back(
         }
     }
     kept.retain(|package, _| !planned.contains(package));
-    describe_release_versions(search, &mut kept).await?;
     let kept_by_apt: Vec<&String> =
         search.unrestricted.kept.iter().chain(&search.unrestricted.deferred).collect();
     if !kept_by_apt.is_empty() {
-        kept.extend(kept_back_by_apt(search, &kept_by_apt).await?);
+        let by_apt = kept_back_by_apt(search, &kept_by_apt).await?.into_iter();
+        kept.extend(
+            by_apt.filter(|(package, _)| rules.release.is_none() || !planned.contains(package)),
+        );
+    }
+    describe_release_versions(search, &mut kept).await?;
+    for target in going_back::find_kept_targets(search).await? {
+        kept.insert((target.name.clone(), target.arch.clone()), target);
     }
     for pinned in pinned::find_pinned_updates(layout).await? {
         let package = (pinned.name.clone(), pinned.arch.clone());
@@ -106,7 +112,7 @@ async fn describe_release_versions(
 ) -> Result<(), AptError> {
     let Some(release) = &search.rules.release else { return Ok(()) };
     let mut outdated = Vec::new();
-    for entry in kept.values_mut() {
+    for entry in kept.values_mut().filter(|entry| entry.why.code != KeepBackCode::Held) {
         let key = format!("{}:{}", entry.name, entry.arch);
         let Some(wanted) = release.find_package(&key).map(|package| &package.version) else {
             continue;

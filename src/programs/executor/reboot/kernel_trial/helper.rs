@@ -9,13 +9,14 @@ use lockkeeper_boot::{
     crash_log, trial_timer,
 };
 use lockkeeper_core::{
-    packages::plan::Plan,
+    packages::plan::{Plan, PlanId},
     reboot::kernel_trial::{
         BootFacts, DefaultKernel, KernelTrial, KernelTrialStatus, TrialStage, TrialStep,
         kernel_log, next_trial,
     },
 };
 use lockkeeper_host::{boot::running_kernel_release, layout::SystemPathLayout};
+use lockkeeper_packages::going_back::GoingBack;
 use tracing::{info, warn};
 
 use super::{check, store, unattended};
@@ -159,6 +160,31 @@ pub(crate) async fn leave_kernel_after_rollback(
         .find(|release| **release != running && menu.entry(release).is_some());
     take_step(layout, &TrialStep::RollBack { previous: previous.cloned() }).await?;
     Ok(history.with_rolled_back(plan, &running).store(layout)?)
+}
+
+/// Arranges to leave the running kernel if it came with the recalled release that the plan `id` has undone.
+pub(crate) async fn leave_recalled_kernel(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), KernelTrialError> {
+    let packages = GoingBack::load(&layout.plan_dir(id))?.unwrap_or_default().kernel_packages;
+    if packages.is_empty() || !store::has_own_kernel(layout) {
+        return Ok(());
+    }
+    let running = running_kernel_release();
+    let history = KernelHistory::load(layout)?.unwrap_or_else(|| KernelHistory::new(&running));
+    // After a power cut, the previous kernel may run already.
+    if packages.iter().any(|name| kernel::is_needed_by_kernel(name, &running)) {
+        let menu = pin::read_kernel_menu(layout, &running);
+        // The kernels that have worked may all be gone, and the plan has then installed an older one.
+        let listed = menu.entries.iter().map(|entry| &entry.release);
+        let previous = (history.known_good.iter().chain(listed))
+            .find(|release| **release != running && menu.entry(release).is_some());
+        take_step(layout, &TrialStep::RollBack { previous: previous.cloned() }).await?;
+    }
+    // Otherwise the cycle would take the return for a failed trial.
+    take_step(layout, &TrialStep::Check).await?;
+    Ok(history.with_unwanted(packages).store(layout)?)
 }
 
 /// Advances the trial, and makes the boot loader and the timer match it.

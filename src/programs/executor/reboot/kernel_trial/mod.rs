@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper_apt::kernel;
+use lockkeeper_apt::{kernel, kernel_history::KernelHistory};
 use lockkeeper_boot::trial_timer;
 use lockkeeper_core::{
     cycle::{
@@ -21,7 +21,7 @@ use lockkeeper_host::{
     boot::{self, running_kernel_release},
     layout::SystemPathLayout,
 };
-use lockkeeper_packages::plans;
+use lockkeeper_packages::{going_back::GoingBack, plans};
 use lockkeeper_systemd::own_unit::ExecutorUnit;
 use tracing::{info, warn};
 
@@ -107,7 +107,13 @@ pub(crate) async fn advance_and_describe(context: &ExecutorContext) -> Vec<Verdi
 
 /// Says that the boot loader is pinned, and why, if it is.
 pub(crate) fn pin_verdict(layout: &SystemPathLayout) -> Result<Option<Verdict>, KernelTrialError> {
-    Ok(load_own_trial(layout)?.as_ref().map(KernelTrial::verdict))
+    let is_ending = |trial: &KernelTrial| {
+        KernelHistory::load(layout)
+            .ok()
+            .flatten()
+            .is_some_and(|history| history.is_about_to_remove(&trial.new))
+    };
+    Ok(load_own_trial(layout)?.filter(|trial| !is_ending(trial)).as_ref().map(KernelTrial::verdict))
 }
 
 fn find_obstacle(layout: &SystemPathLayout) -> Option<TrialObstacle> {
@@ -117,6 +123,12 @@ fn find_obstacle(layout: &SystemPathLayout) -> Option<TrialObstacle> {
 /// Says for `rebootctl plan` whether the kernel of a staged plan gets a trial.
 pub(crate) fn describe_plan(layout: &SystemPathLayout, plan: &Plan) -> Option<String> {
     let running = store::has_own_kernel(layout).then(running_kernel_release)?;
+    let going_back = GoingBack::load(&layout.plan_dir(&plan.id)).ok().flatten().unwrap_or_default();
+    if !going_back.kernel_packages.is_empty() && can_pin(layout) {
+        return Some(format!(
+            "kernel {running} was recalled: the machine boots the previous one, and then removes it"
+        ));
+    }
     let Some(new) = kernel::added_kernel_releases(plan).next() else {
         return same_name_verdict(layout, plan).map(|verdict| verdict.text.into());
     };
@@ -141,8 +153,12 @@ pub(crate) fn same_name_verdict(layout: &SystemPathLayout, plan: &Plan) -> Optio
 
 /// Returns whether a rollback of `plan` would return from the running kernel to the previous one.
 pub(crate) fn can_leave_running_kernel(layout: &SystemPathLayout, plan: &Plan) -> bool {
-    store::has_installed_running_kernel(layout, plan)
-        && find_obstacle(layout).is_none_or(|obstacle| obstacle.allows_pin())
+    store::has_installed_running_kernel(layout, plan) && can_pin(layout)
+}
+
+/// Returns whether the boot loader can be made to start another kernel than its default.
+pub(crate) fn can_pin(layout: &SystemPathLayout) -> bool {
+    find_obstacle(layout).is_none_or(|obstacle| obstacle.allows_pin())
 }
 
 /// Returns a note if the rollback of a plan has left the machine on that plan's kernel.
