@@ -122,6 +122,16 @@ impl DataPackages {
     }
 }
 
+/// Returns why a recall does not take `step`. No approval changes that: the older version cannot use the data.
+pub(crate) fn no_way_back(DataStep { package, from, to, why, .. }: &DataStep) -> KeepBackReason {
+    let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
+    let text = format!(
+        "{package} {from} has converted its data, which {to} may be unable to use{why}; publish a later release \
+         that keeps {from}, or restore a backup and install {to} by hand"
+    );
+    KeepBackReason::new(KeepBackCode::ConvertsData, text)
+}
+
 /// Keeps the first step of each product, and sorts the steps by product.
 #[must_use]
 pub fn one_for_each_product(mut steps: Vec<DataStep>) -> Vec<DataStep> {

@@ -185,6 +185,13 @@ impl PackageSelectionRules {
                 ..ChangeItem::new(candidate.name, "", candidate.version)
             };
             let step = data_steps.known.find_step(&item.version(), &data_steps.installed);
+            let goes_back = self
+                .release
+                .as_ref()
+                .is_some_and(|release| release.returns_to(&package, candidate.version));
+            if let Some(step) = step.as_ref().filter(|_| goes_back) {
+                return Some(data_steps::no_way_back(step));
+            }
             // A new dependency comes with the update that needs it.
             let age = min_age.as_ref().filter(|_| !candidate.is_new);
             let why = self.common.keep_back_reason(

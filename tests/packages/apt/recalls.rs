@@ -5,7 +5,7 @@ use std::fs;
 use lockkeeper_config::settings::RemovalPolicy;
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::withdrawal::find_withdrawal;
-use lockkeeper_packages::plans;
+use lockkeeper_packages::{data_steps::Approvals, plans};
 use lockkeeper_releases::listing::RecallAction;
 use semver::Version;
 
@@ -183,4 +183,30 @@ async fn without_a_record_the_two_releases_are_compared() {
     let plan = fixture.check().await.0.plan.unwrap();
     assert_eq!(version_changes(&plan), ["alpha 1.2 1.1", "linux-image-lab 3 2"]);
     assert_eq!(removed_names(&plan), [NEW_KERNEL]);
+}
+
+#[tokio::test]
+async fn a_data_step_is_not_taken_back_and_a_later_release_undoes_the_rest() {
+    let fixture = ChannelFixture::new().await;
+    let etcd = |version| ("etcd-server", version);
+    fixture
+        .archive
+        .publish(&["3.4.23", "3.5.16"].map(|version| Package::new("etcd-server", version)));
+    install_by_hand(&fixture, &["etcd-server=3.4.23"]);
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), etcd("3.4.23")]).await;
+    fixture.publish_release("2.0.0", &[("alpha", "1.2"), etcd("3.5.16")]).await;
+    fixture.check().await;
+    let layout = &fixture.node.layout;
+    Approvals::update(layout, |approvals| approvals.approve(&approvals.waiting.clone())).unwrap();
+    fixture.update().await;
+    recall_second_release(&fixture).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((report.plan, Approvals::load(layout).unwrap().waiting), (None, vec![]));
+    let text = concern(&release, "release-incomplete");
+    assert!(
+        text.contains("publish a later release that keeps 3.5.16") && !text.contains("allow"),
+        "{text}"
+    );
+    fixture.publish_release("3.0.0", &[("alpha", "1.1"), etcd("3.5.16")]).await;
+    assert_eq!(version_changes(&fixture.check().await.0.plan.unwrap()), ["alpha 1.2 1.1"]);
 }

@@ -9,7 +9,7 @@ use lockkeeper_releases::{
 };
 use semver::Version;
 
-use super::cli::{PACKAGE_SET_JSON, run_failing, run_ok};
+use super::cli::{PACKAGE_SET_JSON, run_failing, run_ok, warnings_of};
 
 /// Initializes `channels` in `dir`, and writes the `set.json` that [`add_release`] uses.
 async fn init_channels(dir: &Path, channels: &[&str]) {
@@ -148,6 +148,31 @@ async fn dry_run_says_what_a_recall_needs_and_changes_nothing() {
         "{said}"
     );
     assert_eq!(next_release(channel_dir, "stable", None).await.as_deref(), Some("2.0.0"));
+}
+
+#[tokio::test]
+async fn recall_warns_of_a_data_step_and_of_later_releases_with_the_same_versions() {
+    let dir = tempfile::tempdir().unwrap();
+    let channel_dir = dir.path();
+    init_channels(channel_dir, &["stable"]).await;
+    let add = async |release, etcd| {
+        let set = PACKAGE_SET_JSON.replace("tool", "etcd-server").replace("1:2.0-1", etcd);
+        fs::write(channel_dir.join("set.json"), set).unwrap();
+        add_release(channel_dir, "stable", release, &[]).await;
+    };
+    let recall = ["recall", "2.0.0", "--reason", "bad", "--back-to", "1.0.0", "--dry-run"];
+    add("1.0.0", "3.4.23-4").await;
+    add("2.0.0", "3.5.16-4").await;
+    let said = warnings_of(channel_dir, &recall).await;
+    assert!(
+        said.contains("2.0.0 has converted the data of etcd-server from 3.4.23 to 3.5.16"),
+        "{said}"
+    );
+    add("3.0.0", "3.5.16-4").await;
+    add("4.0.0", "3.5.17-1").await;
+    let said = warnings_of(channel_dir, &recall).await;
+    let repeated = "versions that 2.0.0 brought are also in 3.0.0, to which machines go on: etcd-server 3.5.16-4;";
+    assert!(said.contains(repeated) && !said.contains("converted"), "{said}");
 }
 
 #[tokio::test]

@@ -43,7 +43,14 @@ pub(super) async fn resolve_updates_or_data_step(
     if let Some(plan) = &mut found.plan {
         plan.converts = rule.known.steps_of(plan, &rule.installed);
     }
-    let waiting = kept_back_steps(&rule, &found, &KeepBackCode::ConvertsData);
+    let mut waiting = kept_back_steps(&rule, &found, &KeepBackCode::ConvertsData);
+    // A recall never reverses a data step, so there is nothing to approve.
+    for target in criteria.release.iter().flat_map(|release| &release.undo.targets) {
+        let back = rule
+            .known
+            .find_step(&NamedVersion::new(&target.name, &target.version), &rule.installed);
+        waiting.retain(|step| Some(step) != back.as_ref());
+    }
     Approvals::update(layout, |approvals| approvals.waiting = waiting)?;
     Ok(found)
 }

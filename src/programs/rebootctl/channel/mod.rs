@@ -7,6 +7,7 @@ mod edit;
 mod followers;
 mod packages;
 mod recall;
+mod recall_warnings;
 mod routine;
 mod routine_state;
 mod set_file;

@@ -1,6 +1,6 @@
 //! `rebootctl channel recall`: withdraws a release, and says what that does to which machines.
 
-use std::{fmt::Write as _, path::Path};
+use std::{collections::BTreeSet, fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
 use lockkeeper_core::text::{abbreviated_list, counted, counted_with_verb};
@@ -12,6 +12,8 @@ use super::{
     args::RecallArgs,
     edit::{channel_names, listings_with_release},
     followers::Followers,
+    recall_warnings,
+    warnings::warn,
 };
 use crate::{error::CliError, output::print_text};
 
@@ -47,8 +49,9 @@ pub(super) async fn recall_release(
         print_text(&format!("{version} is recalled from {names}; publish the channel\n"))?;
     }
     let followers = Followers::read(&args.fleet, &publisher.listings_and_copies()?).await;
-    let mut text = String::new();
+    let (mut text, mut warnings) = (String::new(), BTreeSet::new());
     for listing in &listings {
+        warnings.extend(recall_warnings::find(&publisher, listing, version, now));
         let name = &listing.channel;
         let who = followers.as_ref().map(|followers| {
             let found =
@@ -64,9 +67,13 @@ pub(super) async fn recall_release(
             let _ = writeln!(text, "  {older} is missing or recalled in {name}");
         }
     }
-    print_text(&format!(
+    let printed = print_text(&format!(
         "{text}other machines discard it if it is staged, and install nothing of it\n"
-    ))
+    ));
+    for warning in &warnings {
+        warn(warning);
+    }
+    printed
 }
 
 /// Says what the machines that run the recalled release `version` do next.
