@@ -3,7 +3,7 @@
 use std::fs;
 
 use lockkeeper_config::settings::RemovalPolicy;
-use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_core::packages::plan::{PackageChange, Plan};
 use lockkeeper_executor::withdrawal::find_withdrawal;
 use lockkeeper_packages::{data_steps::Approvals, plans};
 use lockkeeper_releases::listing::RecallAction;
@@ -103,6 +103,11 @@ async fn going_back_undoes_what_the_release_has_changed_and_nothing_else() {
         ["alpha 2.0 1.1", "beta 1.3 1.2", "linux-image-lab 3 2", "removed  1.0"]
     );
     assert_eq!(removed_names(&plan), ["added", NEW_KERNEL]);
+    let fix = PackageChange {
+        origin: "Debian-Security:12/stable-security".to_owned(),
+        ..plan.packages[0].clone()
+    };
+    assert_eq!(fix.inclusion_reason().name(), "downgrade");
     let release = fixture.update().await;
     assert_eq!(current_release(&release).as_deref(), Some("1.0.0"));
     assert_eq!(concern(&release, "release-recalled"), "");

@@ -143,6 +143,7 @@ async fn a_recall_goes_back_to_dropped_versions_whose_files_the_channel_has() {
     assert!(said.contains("1 package is downgraded, from the channel"), "{said}");
     let mut plan = fixture.check().await.0.plan.unwrap();
     assert_eq!(version_changes(&plan), ["alpha 1.2 1.1", "offered 1.1 1.0"]);
+    assert_eq!(plan.packages[0].inclusion_reason(), PackageInclusionReason::Downgrade);
     plan.packages.truncate(1);
     download(&fixture, &plan);
     let channel = fixture.update().await;

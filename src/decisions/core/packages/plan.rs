@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{kernel_name::KernelPart, version::NamedVersion};
+use super::{deb_version::compare_deb_versions, kernel_name::KernelPart, version::NamedVersion};
 use crate::{
     change::kind::ChangeKind,
     digest::{encode_hex, is_sha256},
@@ -149,6 +149,8 @@ pub enum PackageInclusionReason {
     Security,
     /// The new version is an ordinary update.
     Update,
+    /// The package returns to an older version, after a recall.
+    Downgrade,
     /// The package is a new dependency of another package in the plan.
     Needed,
 }
@@ -160,6 +162,7 @@ impl PackageInclusionReason {
         match self {
             Self::Security => "security",
             Self::Update => "update",
+            Self::Downgrade => "downgrade",
             Self::Needed => "needed",
         }
     }
@@ -181,8 +184,10 @@ impl PackageChange {
     /// recognized by "security" in their names.
     #[must_use]
     pub fn inclusion_reason(&self) -> PackageInclusionReason {
-        if self.from.is_none() {
-            PackageInclusionReason::Needed
+        let Some(from) = &self.from else { return PackageInclusionReason::Needed };
+        // The versions of dnf, which names no source, have another order.
+        if self.source.is_some() && compare_deb_versions(from, &self.to).is_gt() {
+            PackageInclusionReason::Downgrade
         } else if self.origin.to_ascii_lowercase().contains("security") {
             PackageInclusionReason::Security
         } else {

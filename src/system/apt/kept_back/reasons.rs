@@ -71,7 +71,10 @@ pub(crate) async fn explain_kept_back(
         let policy = releases::query_apt_policy(layout, names).await?;
         for entry in &mut kept {
             let from = policy.archives_offering_version(&entry.name, &entry.arch, &entry.version);
-            entry.security = rules.has_security_archive(from);
+            let is_newer =
+                |now: &String| deb_version::compare_deb_versions(&entry.version, now).is_gt();
+            entry.security =
+                rules.has_security_archive(from) && entry.installed.as_ref().is_none_or(is_newer);
         }
     }
     Ok(kept)
