@@ -215,3 +215,18 @@ async fn a_data_step_is_not_taken_back_and_a_later_release_undoes_the_rest() {
     fixture.publish_release("3.0.0", &[("alpha", "1.1"), etcd("3.5.16")]).await;
     assert_eq!(version_changes(&fixture.check().await.0.plan.unwrap()), ["alpha 1.2 1.1"]);
 }
+
+#[tokio::test]
+async fn an_extra_package_that_blocks_a_release_is_named() {
+    let fixture = ChannelFixture::new().await;
+    fixture.archive.publish(&[needs("extra", "1.0", "alpha (= 1.0)")]);
+    install_by_hand(&fixture, &["extra"]);
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    let expected =
+        ["alpha:all 1.1 (it would remove extra, for which the release has no matching version)"];
+    let without_update = fixture.check().await.1.unavailable;
+    fixture
+        .archive
+        .publish(&[needs("extra", "1.1", "alpha (= 1.1)"), needs("extra", "1.2", "alpha (= 1.2)")]);
+    assert_eq!([without_update, fixture.check().await.1.unavailable], [expected, expected]);
+}

@@ -32,7 +32,9 @@ pub(crate) async fn refine_keep_back_reasons(
         if has_release && lacks_a_dependency(&result, kept) {
             kept[index].why.code = KeepBackCode::Unmet;
         }
-        if is_wrongly_blamed_for_removals(&kept[index], &result) {
+        if let Some(why) = blame_extra_packages(search, &result, kept) {
+            kept[index].why = why;
+        } else if is_wrongly_blamed_for_removals(&kept[index], &result) {
             kept[index].why = unmet_recommends_reason(&kept[index].name);
         } else if let Some(why) = refined_reason(&kept[index], result, kept, refused_removals) {
             kept[index].why = why;
@@ -68,6 +70,34 @@ async fn simulate_kept_back_install(
         )));
     }
     Ok(KeptBackInstallSimulation::Removes(simulation::parse_apt_simulation(&done.stdout)?.removes))
+}
+
+/// Names the packages that stand in the way of a release's version, because the release does not change them.
+fn blame_extra_packages(
+    search: &UpgradeSearch<'_>,
+    result: &KeptBackInstallSimulation,
+    others: &[KeptBackPackage],
+) -> Option<KeepBackReason> {
+    let (Some(_), KeptBackInstallSimulation::Removes(names)) = (&search.rules.release, result)
+    else {
+        return None;
+    };
+    let is_extra = |name: &&str| {
+        let has_own_reason = |other: &KeptBackPackage| {
+            other.name == *name
+                && ![KeepBackCode::Release, KeepBackCode::Removed].contains(&other.why.code)
+        };
+        !others.iter().any(has_own_reason)
+            && search.proposal.installs.iter().all(|install| install.name != *name)
+            && search.rules.brought_by_recalled_release().all(|package| package.name != *name)
+    };
+    let extra: Vec<&str> =
+        names.iter().filter_map(|name| name.split(':').next()).filter(is_extra).collect();
+    let text = format!(
+        "it would remove {}, for which the release has no matching version",
+        extra.join(", ")
+    );
+    (!extra.is_empty()).then(|| KeepBackReason::new(KeepBackCode::Removes, text))
 }
 
 /// Returns whether a dependency is unmet for another reason than the administrator's rules.
