@@ -161,6 +161,7 @@ pictures: needs-cluster $(DEB)
 VM = btrfs
 VMS := btrfs lvm zfs kexec memory small shim slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
 VMS += slots-secure-boot slots-secure-lvm slots-upgraded kernels kernels-secure-boot kernels-systemd kernels-btrfs
+VMS += kernels-recall
 # A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
 BOOT_btrfs := run
 BOOT_lvm := run --root lvm-thin
@@ -195,6 +196,8 @@ BOOT_kernels := kernels
 BOOT_kernels-secure-boot := kernels --machine secure-boot
 BOOT_kernels-systemd := kernels --machine systemd-boot
 BOOT_kernels-btrfs := kernels --machine btrfs
+# A channel recalls the release that has brought a kernel: after its boot, and before it.
+BOOT_kernels-recall := kernels --story recall --story recall-early
 boot: $(addprefix boot-,$(or $(VM),btrfs))
 
 .PHONY: $(VMS:%=boot-%)

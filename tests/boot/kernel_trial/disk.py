@@ -96,6 +96,7 @@ UNITS = {
     + WANTED,
     "lab-shutdown": "[Service]\nRemainAfterExit=yes\nExecStop=/usr/local/sbin/lab-point shutdown\n" + WANTED,
     "lab-fault": FAULT_UNIT,
+    "lab-web@": "[Service]\nExecStart=-/usr/local/sbin/lab-web\nStandardInput=socket\n",
 }
 DRACUT_SETTINGS = """
 hostonly=no
@@ -109,6 +110,7 @@ TEXT_FILES = {
     "etc/apt/apt.conf.d/lab": 'APT::Install-Recommends "false";\n',
     "etc/systemd/journald.conf.d/lab.conf": "[Journal]\nStorage=persistent\nForwardToConsole=yes\n",
     "etc/systemd/network/lab.network": f"[Match]\nType=ether\n[Network]\nAddress={ADDRESS}/24\nGateway=10.0.2.2\n",
+    "etc/systemd/system/lab-web.socket": "[Socket]\nListenStream=127.0.0.1:80\nAccept=yes\n[Install]\nWantedBy=sockets.target\n",
     **{f"etc/systemd/system/{name}.service": text for name, text in UNITS.items()},
 }
 POINT = "/usr/local/sbin/lab-point"

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from . import deferred, steps
+from . import deferred, recall, steps
 from .disk import DEADLINE
 from .guest import Guest
 from .snapshots import Snapshot
@@ -269,6 +269,8 @@ STORIES = {
     "loader-falls-back": Story(lambda guest: deferred.loader_falls_back(guest, old_kernel_entry(guest)), start=Snapshot.IDLE),
     "gpu": Story(deferred.gpu, start=Snapshot.IDLE),
     "gpu-panic": Story(deferred.gpu_falls_back, "panic", Snapshot.IDLE),
+    "recall": Story(recall.recalled_kernel, start=Snapshot.IDLE),
+    "recall-early": Story(recall.recalled_before_its_reboot, start=Snapshot.IDLE),
     "masked-agent": Story(masked_agent),
     "grub-reboot": Story(grub_reboot),
     "chosen-default": Story(chosen_default),
