@@ -137,7 +137,7 @@ async fn ten_machines_behind_the_documented_cache_fetch_each_file_once() {
     let manual = include_str!("../../docs/publishing.md");
     let cache = manual.split_once("```nginx\n").unwrap().1.split_once("```").unwrap().0;
     let cache = cache
-        .replace("/var/cache/nginx/channel", "cache")
+        .replace("/var/cache/nginx-channel", "cache")
         .replace("listen 80", &format!("listen 127.0.0.1:{port}"))
         .replace("https://www.example.com", &format!("http://127.0.0.1:{origin_port}"));
     let origin = format!(
@@ -151,8 +151,10 @@ async fn ten_machines_behind_the_documented_cache_fetch_each_file_once() {
     let mut requests = BTreeMap::new();
     let log = fs::read_to_string(dir.join("origin.log")).unwrap();
     log.lines().for_each(|line| *requests.entry(line).or_insert(0) += 1);
-    // The next root, which does not exist; timestamp, snapshot and targets; the listing and the package.
-    assert_eq!(requests.values().collect::<Vec<_>>(), [&1; 6], "{requests:?}");
+    // A cached timestamp would hide a recall.
+    assert_eq!(requests.remove("200 /metadata/timestamp.json"), Some(10), "{requests:?}");
+    // The next root, which does not exist; snapshot and targets; the listing and the package.
+    assert_eq!(requests.values().collect::<Vec<_>>(), [&1; 5], "{requests:?}");
 }
 
 #[tokio::test]

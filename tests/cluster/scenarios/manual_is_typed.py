@@ -2,6 +2,7 @@
 
 import hmac
 import json
+import re
 
 from lab import manual
 from lab.fleet import Lab
@@ -11,6 +12,10 @@ from lab.repo import Kind
 from lab.ubuntu import FIXTURES
 from lab.wait import until
 
+# The node's own web server serves /srv.
+SERVED = {"https://www.example.com": "http://127.0.0.1:8080/www"}
+FINGERPRINT = "sha256:daf409bb270fa1687bbe488112522acd885bd88f46ed4b9ff29c9ba03ec7dde3"
+
 
 @manual.types_its_pages
 def scenario(lab: Lab) -> None:
@@ -18,7 +23,7 @@ def scenario(lab: Lab) -> None:
     manual.give(node, lab.deb)
     migrating(node)
     lab.configure(node, interval="1h")
-    for pages in (settings, hooks_and_checks, load_balancers, fleet_lock, channels, etcd, lock):
+    for pages in (settings, hooks_and_checks, load_balancers, fleet_lock, channel_by_timer, channel_by_hand, etcd, lock):
         pages(node)
         lab.say(f"typed: {pages.__name__}")
 
@@ -105,21 +110,44 @@ def fleet_lock(node: Node) -> None:
     node.run("systemctl", "stop", "lockkeeper-hub")
 
 
-def channels(node: Node) -> None:
-    # The node's own web server serves /srv.
-    own = {f"https://{host}.example.com": "http://127.0.0.1:8080/www" for host in ("www", "mirror")}
-    page = Page(node, "docs/channels.md", own | {"mkdir fleet": "cd /srv; mkdir fleet", "0123…cdef": "0123cdef" * 8})
-    publishing = Page(node, "docs/publishing.md", own)
-    page.follow("The first release, in ten minutes")
-    publishing.follow("Several publishers, and lost directories", "Removing old releases", "Mirrors and caches")
+def channel_by_timer(node: Node) -> None:
+    drop_ins = set(node.path("/etc/lockkeeper/conf.d").iterdir())
+    own = dict(SERVED)
+    page = Page(node, "docs/channels.md", own)
+    [own[FINGERPRINT]] = re.findall(r"sha256:\w+", page.type("rebootctl channel -C /srv/fleet init"))
+    Page(node, "docs/publishing.md").follow("What the timer releases")
+    page.type("systemctl enable")
+    page.type("rebootctl join")
+
+    def is_released() -> bool:
+        node.script("systemctl reset-failed; systemctl start lockkeeper-channel@srv-fleet.service")
+        node.rebootctl("check")
+        return "beta waits for" in page.follow("What happens next")
+
+    until("the timer has made a release for the node", is_released, 60, 2)
+    node.script("systemctl disable --now lockkeeper-channel@srv-fleet.timer")
+    for file in set(node.path("/etc/lockkeeper/conf.d").iterdir()) - drop_ins:
+        file.unlink()
+    node.script("systemctl reload lockkeeperd")
+
+
+def channel_by_hand(node: Node) -> None:
+    page = Page(node, "docs/publishing.md", SERVED)
+    page.follow("Publishing by hand", "Several publishers, and lost directories", "Removing old releases", "Mirrors and caches")
     assert node.read("/srv/mirror/metadata/timestamp.json")
-    node.script("cp /srv/fleet/public/metadata/1.root.json /etc/lockkeeper/channel.root.json")
-    page.follow("Nodes")
-    node.rebootctl("check")
-    assert "2026.9.0" in node.rebootctl("explain").stdout
-    page.follow("Where packages come from", "Images of containers")
-    publishing.follow("Keys and signatures")
-    assert list(node.path("/srv/www/channel").rglob("*release-2026.9.3.json")), "the timer's service publishes"
+    node.script("mkdir -p /media/usb; mv /srv/shop/keys/root-1.pem /media/usb")
+    rollouts = Page(node, "docs/rollouts.md", {"rebootctl channel ": "rebootctl channel -C /srv/shop "})
+    assert "continues from" in rollouts.follow("A gradual rollout")
+    assert "go back to 2027.1.0" in rollouts.follow("Recalling a release")
+    page.follow("Keys and signatures")
+    published = node.script("rebootctl channel verify /srv/www/shop --root /srv/shop/keys/1.root.json")
+    assert "recalled: breaks the shop" in published, "the timer's service publishes"
+
+    node.script("systemctl disable --now lockkeeper-channel-refresh@srv-shop.timer")
+    node.script("sed s,www/channel,www/shop, /srv/fleet/routine.toml > /srv/shop/routine.toml")
+    page.follow("From by hand to the timer")
+    node.script("systemctl disable --now lockkeeper-channel@srv-shop.timer; systemctl start lockkeeper-channel@srv-shop.service")
+    assert node.read("/srv/www/shop/metadata/2.root.json")
 
 
 def etcd(node: Node) -> None:
