@@ -199,8 +199,8 @@ impl AllowedPackages {
             .collect();
         (!waiting.is_empty()).then(|| {
             let text = format!(
-                "{} not in {}, {} of them with updates ({} security): {}; a channel's timer puts them \
-                 into its next release; without one, give the publisher the output of \
+                "{} not in {}, {} of them with updates ({} security): {}; a channel's timer \
+                 puts them into its next release; without one, give the publisher the output of \
                  `rebootctl channel set` from an updated machine like this one",
                 counted_with_verb(
                     installed.keys().filter(|package| is_unlisted(package)).count(),

@@ -29,7 +29,8 @@ impl RoutineReport {
         let is_late = now.duration_since(self.ran) > LONGEST_PAUSE;
         let late = is_late.then(|| {
             format!(
-                "the timer has finished no run since {}: see `systemctl status 'lockkeeper-channel@*'`",
+                "the timer has finished no run since {}: \
+                 see `systemctl status 'lockkeeper-channel@*'`",
                 format_utc(self.ran)
             )
         });

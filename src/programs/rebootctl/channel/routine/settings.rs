@@ -37,15 +37,13 @@ impl RoutineSettings {
     pub(super) fn read(dir: &Path) -> Result<Self, CliError> {
         let path = dir.join(ROUTINE_SETTINGS_FILE);
         let failed = |why: String| CliError::Failed(format!("{}: {why}", path.display()));
-        let text = fs::read_to_string(&path).map_err(|error| {
-            match error.kind() {
+        let text = fs::read_to_string(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => failed(
-                "not found; `rebootctl channel init --publish TARGET` writes it for a new channel, \
-                 and docs/publishing.md shows it for one that exists"
+                "not found; `rebootctl channel init --publish TARGET` writes it for a new \
+                 channel, and docs/publishing.md shows it for one that exists"
                     .to_owned(),
             ),
             _ => failed(error.to_string()),
-        }
         })?;
         let settings: Self = toml::from_str(&text).map_err(|error| failed(error.to_string()))?;
         let channels = &settings.channels;
