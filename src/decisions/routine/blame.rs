@@ -76,6 +76,7 @@ impl Blame {
                 blame.note_conviction(catalog, (entry, machine), state);
             }
         }
+        blame.note_barred(quarantine, state);
         note_recalls(catalog, state);
         blame.judge_releases(catalog, state);
         blame.note_rollbacks(catalog, followers, state);
@@ -143,6 +144,20 @@ impl Blame {
             }
             self.blamed.insert(release.clone());
             self.named.insert(release);
+        }
+    }
+
+    fn note_barred(&mut self, quarantine: &Quarantine, state: &mut RoutineState) {
+        let has_ended = |(named, id): &(NamedVersion, String)| {
+            !quarantine.was_lifted(id) && quarantine.keep_back_reason(named).is_none()
+        };
+        state.barred.retain(has_ended);
+        let why = "an administrator had quarantined it; to release it, quarantine it again, and \
+                   lift that after the timer's next run";
+        self.left_out.extend(state.barred.iter().map(|(named, _)| (named.clone(), why.to_owned())));
+        for entry in quarantine.entries.iter().filter(|entry| entry.node.is_none()) {
+            let versions = entry.versions.iter().map(|version| version.named.clone());
+            state.barred.extend(versions.map(|named| (named, entry.id.clone())));
         }
     }
 

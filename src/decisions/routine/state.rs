@@ -20,6 +20,9 @@ pub struct RoutineState {
     pub failed: BTreeMap<Version, String>,
     /// The releases that a person has taken back, without saying which version is bad.
     pub withdrawn: BTreeMap<Version, Withdrawal>,
+    /// The versions that an administrator has quarantined, each with the id of its entry. An entry ends when no
+    /// machine is offered its versions, and that must not put them into a release again.
+    pub barred: BTreeSet<(NamedVersion, String)>,
     /// The machines that have run a release, by id. Each has since when it has been healthy with that release or
     /// a later one, by the publisher's clock.
     pub witnesses: BTreeMap<Version, BTreeMap<String, Timestamp>>,
@@ -35,7 +38,15 @@ pub struct Withdrawal {
 
 impl Default for RoutineState {
     fn default() -> Self {
-        let (report, has_followers, failed, withdrawn, witnesses) = Default::default();
-        Self { schema: ROUTINE_STATE_SCHEMA, report, has_followers, failed, withdrawn, witnesses }
+        let (report, has_followers, failed, withdrawn, barred, witnesses) = Default::default();
+        Self {
+            schema: ROUTINE_STATE_SCHEMA,
+            report,
+            has_followers,
+            failed,
+            withdrawn,
+            barred,
+            witnesses,
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
     packages::version::NamedVersion,
-    quarantine::{Quarantine, QuarantineEntry},
+    quarantine::{Lift, Quarantine, QuarantineChange, QuarantineEntry},
 };
 use lockkeeper_releases::{
     listing::{ChannelListing, ReleaseOffer},
@@ -398,7 +398,7 @@ fn a_version_stays_on_offer_while_its_machine_tries_it_again() {
 }
 
 #[test]
-fn a_failed_release_is_not_promoted_after_a_lift_but_its_successor_is() {
+fn a_version_returns_only_after_a_lift_and_in_a_new_release() {
     let mut world = World::new();
     world.offer("a=2");
     world.pass(10);
@@ -406,7 +406,15 @@ fn a_failed_release_is_not_promoted_after_a_lift_but_its_successor_is() {
         QuarantineEntry::new([NamedVersion::new("a", "2")], None, ("root", "doubts"), world.now);
     world.quarantine.entries.push(entry);
     world.pass(2);
-    world.quarantine = Quarantine::default();
+    // The entry ends by itself.
+    let entries = std::mem::take(&mut world.quarantine.entries);
+    world.pass(120);
+    world.assert_says("left out: a 2: an administrator had quarantined it");
+    assert_eq!(world.updated(1), "");
+    world.quarantine.entries = entries;
+    world.pass(1);
+    let lift = QuarantineChange::Lift(Lift::new("a", ("root", ""), world.now));
+    world.quarantine = world.quarantine.with_change(&lift).unwrap();
     world.pass(120);
     assert_eq!(world.updated(2), "a=2");
     assert!(world.listings[1].find_offer(&Version::new(2027, 1, 1)).is_none());

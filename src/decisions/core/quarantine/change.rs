@@ -171,7 +171,8 @@ impl Quarantine {
         self.entries.iter().filter_map(select).collect()
     }
 
-    pub(crate) fn was_lifted(&self, id: &str) -> bool {
+    #[must_use]
+    pub fn was_lifted(&self, id: &str) -> bool {
         self.lifted.iter().any(|lifted| lifted.id == id)
     }
 }
