@@ -252,7 +252,8 @@ verdict_codes! {
     /// The timer of the channels that this machine publishes has failed, or something keeps it from
     /// making or promoting releases.
     ChannelStalled = "channel-stalled", Warning, "releases are held up",
-        about(Channel), run("Repair that. To try again at once", "rebootctl channel run");
+        about(Channel),
+        run("Repair that. To try again at once", "systemctl start --all 'lockkeeper-channel@*.service'");
     /// The channel gets no more releases. Change `channel.name`.
     ChannelEnded = "channel-ended", Stuck, "channel ended", not(&[UpToDate]),
         run("Change channel.name. To apply that", "systemctl reload lockkeeperd");

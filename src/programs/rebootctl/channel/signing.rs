@@ -9,9 +9,11 @@ use jiff::Timestamp;
 use lockkeeper_core::text::shell_quote;
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes, SigningKeyRole};
 use lockkeeper_releases::routine_report::{ROUTINE_SETTINGS_FILE, timer_of_directory};
+use lockkeeper_routine::state::RoutineState;
 
 use super::{
     args::{KeyRoleArg, LifetimeArgs, RoutineArgs},
+    routine_state::write_state,
     show::{format_expiry_warnings, root_fingerprint},
 };
 use crate::{error::CliError, output::print_text};
@@ -49,6 +51,10 @@ pub(super) async fn init(
              keys to move offline: keys/root-*.pem\n"
         ));
     };
+    let mut state = RoutineState::default();
+    state.report.ran = now;
+    state.report.waits.push("the timer has not run yet".to_owned());
+    write_state(dir, &state)?;
     let dir = dir.canonicalize()?;
     let (keys, last) = (dir.join("keys"), channels.last().map_or("", String::as_str));
     let timer = shell_quote(&timer_of_directory(&dir.to_string_lossy()));
