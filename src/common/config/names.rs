@@ -8,7 +8,7 @@ use lockkeeper_core::{
     lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
     packages::origin::{AllowedOrigins, OriginPattern},
 };
-use lockkeeper_releases::release::is_path_and_url_safe_name;
+use lockkeeper_releases::document::is_path_and_url_safe_name;
 use semver::VersionReq;
 
 use super::{

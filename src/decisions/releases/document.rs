@@ -136,3 +136,12 @@ pub(super) fn reject_unknown_fields(
         }),
     }
 }
+
+/// Returns whether `name` is short and has no characters that are special to file systems, web
+/// servers or URLs.
+#[must_use]
+pub fn is_path_and_url_safe_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.len() <= 240
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._+-~".contains(c))
+}

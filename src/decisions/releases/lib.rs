@@ -14,7 +14,7 @@ pub mod allowed;
 pub mod archive;
 pub mod choose;
 pub mod coverage;
-mod document;
+pub mod document;
 pub mod edit;
 pub mod graph;
 pub mod held;

@@ -15,6 +15,7 @@ use super::{
     archive::{self, AptArchive},
     document::{
         self, ChannelDocumentError, InvalidDocumentValue, InvalidSystemImage, UnknownFields,
+        is_path_and_url_safe_name,
     },
     pins::{self, ContainerImagePin},
     signed_index::{MAX_SIGNED_INDEXES, SignedIndex},
@@ -304,15 +305,6 @@ pub fn validate_image_version_and_size(version: &str, size: u64) -> Result<(), I
         return Err(InvalidSystemImage::Size { size, limit: MAX_SYSTEM_IMAGE_SIZE });
     }
     Ok(())
-}
-
-/// Returns whether `name` is short and has no characters that are special to file systems, web
-/// servers or URLs.
-#[must_use]
-pub fn is_path_and_url_safe_name(name: &str) -> bool {
-    name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.len() <= 240
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._+-~".contains(c))
 }
 
 #[cfg(test)]

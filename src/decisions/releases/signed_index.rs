@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use lockkeeper_core::digest::is_sha256;
 use serde::{Deserialize, Serialize};
 
-use super::release::is_path_and_url_safe_name;
+use super::document::is_path_and_url_safe_name;
 
 /// The names of the files that sign an archive's indexes. An archive has the first, or the other two.
 pub const SIGNATURE_FILES: [&str; 3] = ["InRelease", "Release", "Release.gpg"];

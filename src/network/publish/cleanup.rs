@@ -9,7 +9,7 @@ use lockkeeper_channel::{
     names::{TIMESTAMP_PATH, metadata_number, metadata_path, target_path},
 };
 use lockkeeper_core::digest::encode_hex;
-use lockkeeper_releases::release::is_path_and_url_safe_name;
+use lockkeeper_releases::document::is_path_and_url_safe_name;
 use serde::de::DeserializeOwned;
 use tough::schema::{Signed, Snapshot, Targets, Timestamp as Freshness};
 

@@ -18,7 +18,7 @@ use lockkeeper_channel::{
 use lockkeeper_core::digest::encode_hex;
 use lockkeeper_host::state_file;
 use lockkeeper_releases::{
-    release::is_path_and_url_safe_name,
+    document::is_path_and_url_safe_name,
     signatures::{ChannelSignature, SignatureLifetimes, SigningKeyRole},
 };
 use serde_json::{Map, Value, json};

@@ -12,8 +12,8 @@ use lockkeeper_core::digest::encode_hex;
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::durable;
 use lockkeeper_releases::{
+    document::is_path_and_url_safe_name,
     package_index::folded_field,
-    release::is_path_and_url_safe_name,
     signed_index::{CarriedIndexes, SignedIndex},
 };
 use sha2::{Digest, Sha256};

@@ -13,9 +13,10 @@ use futures_util::{Stream, StreamExt};
 use lockkeeper_core::{digest::encode_hex, packages::plan::SystemImage};
 use lockkeeper_host::state_file;
 use lockkeeper_releases::{
+    document::is_path_and_url_safe_name,
     index::ChunkIndex,
     listing::ChannelListing,
-    release::{Release, ReleaseSystemSet, is_path_and_url_safe_name},
+    release::{Release, ReleaseSystemSet},
     signatures::ChannelSignature,
     signed_index::{CarriedIndexes, SignedIndex},
 };
