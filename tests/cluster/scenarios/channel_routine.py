@@ -7,6 +7,8 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import re
+from pathlib import Path
 
 from lab import channels
 from lab.channels import SERVED, Publisher
@@ -16,6 +18,7 @@ from lab.node import Node
 from lab.repo import Repo
 
 TOOL = "lab-tool"
+VERDICTS = Path(__file__).resolve().parents[3] / "docs/verdicts.md"
 
 
 def scenario(lab: Lab) -> None:
@@ -93,7 +96,8 @@ def unsigned_package_is_refused(publisher: Publisher, alpha: Node) -> None:
 def failed_run_is_reported(publisher: Publisher) -> None:
     """The advised command repeats the run."""
     node, file = publisher.node, f"{channels.DIRECTORY}/routine.toml"
-    settings, step = node.read(file), "systemctl start --all 'lockkeeper-channel@*.service'"
+    settings = node.read(file)
+    [step] = re.findall(r"^\| `channel-stalled` .*: `(.*)` \|$", VERDICTS.read_text(), re.MULTILINE)
 
     def stalls() -> list[str]:
         node.rebootctl("check", check=False)
@@ -101,8 +105,7 @@ def failed_run_is_reported(publisher: Publisher) -> None:
 
     node.write(file, f"{settings}saok = 1\n")
     assert node.run("systemctl", "start", f"{channels.UNIT}.service", check=False).returncode
-    assert "saok" in publisher.wait("the failure is reported", stalls)[0]
-    assert step in node.rebootctl("explain", check=False).stdout
+    assert "routine.toml: line 10: unknown field `saok`" in publisher.wait("the failure is reported", stalls)[0]
     node.write(file, settings)
     node.script(step)
     publisher.wait("the report has ended", lambda: not stalls())

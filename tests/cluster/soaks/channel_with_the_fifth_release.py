@@ -37,6 +37,8 @@ def scenario(lab: Lab) -> None:
         channels.offer(lab, {})
         publisher.install(old, versions)
         channels.offer(lab, versions, security=[SHARED])
+        # 0.4.0 tells the fleet its release only at its next check.
+        old.look()
         publisher.node.run("systemctl", "start", f"{channels.UNIT}.timer")
         publisher.wait(f"{release.version} is promoted", lambda: release in publisher.releases("beta"))
         publisher.install(publisher.node, {SHARED: version})

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::text::shell_quote;
+use lockkeeper_core::text::{sanitize_to_one_line, shell_quote};
 use lockkeeper_fleet::{documents::Documents, overview::Fleet};
 use lockkeeper_host::{clock, state_file};
 use lockkeeper_publish::ChannelPublisher;
@@ -84,7 +84,8 @@ pub(super) async fn run_routine(dir: &Path, fleet: &LockSelectorArgs) -> Result<
     report.ran = clock::wall_clock_now();
     print_text(&format_report(&report, report.ran))?;
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    report.problems.extend(errors.iter().map(|why| format!("the last run has failed: {why}")));
+    let failure = |why: &String| format!("the last run has failed: {}", sanitize_to_one_line(why));
+    report.problems.extend(errors.iter().map(failure));
     state.report = report;
     write_state(dir, &state)?;
     if errors.is_empty() { Ok(0) } else { Err(CliError::Failed(errors.join("; "))) }

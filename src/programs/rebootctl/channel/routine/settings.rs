@@ -45,7 +45,10 @@ impl RoutineSettings {
             ),
             _ => failed(error.to_string()),
         })?;
-        let settings: Self = toml::from_str(&text).map_err(|error| failed(error.to_string()))?;
+        let settings: Self = toml::from_str(&text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            failed(format!("line {}: {}", before.matches('\n').count() + 1, error.message()))
+        })?;
         let channels = &settings.channels;
         if channels.is_empty()
             || (1..channels.len()).any(|at| channels[..at].contains(&channels[at]))
