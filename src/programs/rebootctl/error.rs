@@ -18,6 +18,8 @@ use lockkeeper_config::ConfigErrors;
 use lockkeeper_core::{error::format_error_chain, text::sanitize_to_one_line};
 use lockkeeper_lock::LockStoreError;
 
+/// The code with which clap ends, too.
+pub(crate) const EXIT_USAGE: u8 = 2;
 /// Exit code of `doctor` when it finds a problem that needs attention.
 pub(crate) const EXIT_DOCTOR_FOUND_PROBLEM: u8 = 6;
 pub(crate) const EXIT_ROLLED_BACK: u8 = 7;

@@ -225,3 +225,27 @@ async fn an_existing_channel_runs_by_itself_with_a_release_key_that_no_earlier_r
     assert!(keys[0] != keys[1] && keys[1] == keys[2]);
     assert!(rebootctl(&fixture, &["run"]).contains("is in stable: 2 packages"));
 }
+
+#[tokio::test]
+async fn a_recall_takes_the_later_releases_with_its_versions_along() {
+    let fixture = fixture().await;
+    let mut releases = Vec::new();
+    for (name, version) in [("alpha", "1.0"), ("alpha", "1.1"), ("beta", "1.1")] {
+        replace_in_archive(&fixture, &[Package::new(name, version)]);
+        rebootctl(&fixture, &["run"]);
+        releases.push(latest_release(&fixture).version.to_string());
+    }
+    download(&fixture, &fixture.check().await.0.plan.unwrap());
+    fixture.update().await;
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.1"]);
+
+    let said = rebootctl(
+        &fixture,
+        &["recall", &releases[1], "--reason", "slow", "--back-to", &releases[0]],
+    );
+    assert!(said.contains(&format!("{} is recalled from stable too", releases[2])), "{said}");
+    assert!(rebootctl(&fixture, &["publish"]).contains("www is up to date"));
+    download(&fixture, &fixture.check().await.0.plan.unwrap());
+    fixture.update().await;
+    assert_eq!(fixture.installed_versions(), ["1.0", "1.0"]);
+}

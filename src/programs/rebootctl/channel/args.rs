@@ -175,8 +175,8 @@ pub enum ChannelCommand {
     Publish {
         /// Destination: a local directory; HOST:DIR or rsync://… for rsync; or `s3://BUCKET/DIR`,
         /// which uses the AWS environment variables (such as `AWS_ACCESS_KEY_ID`, and
-        /// `AWS_ENDPOINT_URL` for other S3 servers).
-        target: String,
+        /// `AWS_ENDPOINT_URL` for other S3 servers). Default: `publish` in the directory's routine.toml.
+        target: Option<String>,
     },
     /// Verify a channel and copy it to a local mirror. Run this again to update the mirror.
     Mirror {

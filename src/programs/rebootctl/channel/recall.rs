@@ -12,7 +12,8 @@ use super::{
     args::RecallArgs,
     edit::{channel_names, listings_with_release},
     followers::Followers,
-    recall_warnings,
+    recall_warnings::{self, package_files},
+    routine_state,
     warnings::warn,
 };
 use crate::{error::CliError, output::print_text};
@@ -22,49 +23,62 @@ pub(super) async fn recall_release(
     args: &RecallArgs,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let (version, back_to) = (&args.release, args.back_to.as_ref());
+    let back_to = args.back_to.as_ref();
     let mut publisher = ChannelPublisher::open(dir)?;
-    let mut listings = listings_with_release(&publisher, version, args.channel.as_deref())?;
-    let names = channel_names(&listings);
     // One channel without the older release must not keep the recall from the others.
     let usable_in = |listing: &ChannelListing| {
         back_to
             .filter(|older| listing.find_offer(older).is_some_and(|offer| offer.recalled.is_none()))
     };
+    let listings = listings_with_release(&publisher, &args.release, args.channel.as_deref())?;
     if let Some(older) =
         back_to.filter(|_| listings.iter().all(|listing| usable_in(listing).is_none()))
     {
         return Err(CliError::Failed(format!(
-            "nothing was recalled: {older} is missing or recalled in {names}"
+            "nothing was recalled: {older} is missing or recalled in {}",
+            channel_names(&listings)
         )));
     }
-    for listing in &mut listings {
-        listing.recall_release(version, &args.reason, usable_in(listing), now)?;
-        publisher.put_listing(listing)?;
+    let mut versions = vec![args.release.clone()];
+    versions.extend(find_heirs(dir, &publisher, args)?);
+    let (mut text, verb) = (String::new(), if args.dry_run { "would be" } else { "is" });
+    for version in &versions {
+        let mut listings = listings_with_release(&publisher, version, args.channel.as_deref())?;
+        for listing in &mut listings {
+            listing.recall_release(version, &args.reason, usable_in(listing), now)?;
+            publisher.put_listing(listing)?;
+        }
+        let end = match &args.release {
+            first if first != version => format!(" too, because it has versions of {first}"),
+            _ if args.dry_run => String::new(),
+            _ => "; publish the channel".to_owned(),
+        };
+        let _ = writeln!(text, "{version} {verb} recalled from {}{end}", channel_names(&listings));
     }
-    if args.dry_run {
-        print_text(&format!("{version} would be recalled from {names}\n"))?;
-    } else {
+    if !args.dry_run {
         publisher.commit(now).await?;
-        print_text(&format!("{version} is recalled from {names}; publish the channel\n"))?;
     }
+    print_text(&std::mem::take(&mut text))?;
     let followers = Followers::read(&args.fleet, &publisher.listings_and_copies()?).await;
-    let (mut text, mut warnings) = (String::new(), BTreeSet::new());
-    for listing in &listings {
-        warnings.extend(recall_warnings::find(&publisher, listing, version, now));
-        let name = &listing.channel;
-        let who = followers.as_ref().map(|followers| {
-            let found =
-                followers.by_release(name).find(|(release, _)| **release == version.to_string());
-            let names =
-                found.map(|(_, names)| abbreviated_list(names.iter().map(String::as_str), 20));
-            format!(" ({})", names.as_deref().unwrap_or("none so far"))
-        });
-        let effect = describe_effect(&publisher, listing, version, now);
-        let _ =
-            write!(text, "{name}: machines that run {version}{} {effect}", who.unwrap_or_default());
-        if let Some(older) = back_to.filter(|_| usable_in(listing).is_none()) {
-            let _ = writeln!(text, "  {older} is missing or recalled in {name}");
+    let mut warnings = BTreeSet::new();
+    for version in &versions {
+        for listing in &listings_with_release(&publisher, version, args.channel.as_deref())? {
+            warnings.extend(recall_warnings::find(&publisher, listing, version, now));
+            let name = &listing.channel;
+            let who = followers.as_ref().map(|followers| {
+                let found = followers
+                    .by_release(name)
+                    .find(|(release, _)| **release == version.to_string());
+                let names =
+                    found.map(|(_, names)| abbreviated_list(names.iter().map(String::as_str), 20));
+                format!(" ({})", names.as_deref().unwrap_or("none so far"))
+            });
+            let (who, effect) =
+                (who.unwrap_or_default(), describe_effect(&publisher, listing, version, now));
+            let _ = write!(text, "{name}: machines that run {version}{who} {effect}");
+            if let Some(older) = back_to.filter(|_| usable_in(listing).is_none()) {
+                let _ = writeln!(text, "  {older} is missing or recalled in {name}");
+            }
         }
     }
     let printed = print_text(&format!(
@@ -74,6 +88,41 @@ pub(super) async fn recall_release(
         warn(warning);
     }
     printed
+}
+
+/// Returns the later releases into which a timer has copied versions of the recalled one. If the timer had found
+/// the fault already, those that it has made without the faulty version stay.
+fn find_heirs(
+    dir: &Path,
+    publisher: &ChannelPublisher,
+    args: &RecallArgs,
+) -> Result<Vec<Version>, CliError> {
+    let Some(state) = routine_state::read_state(dir)? else { return Ok(Vec::new()) };
+    let mut listings = publisher.listings()?;
+    listings.retain(|listing| args.channel.as_ref().is_none_or(|only| *only == listing.channel));
+    let offers = listings.iter().flat_map(|listing| &listing.releases);
+    let good: BTreeSet<&Version> =
+        offers.filter(|offer| offer.recalled.is_none()).map(|offer| &offer.version).collect();
+    let earlier = args
+        .back_to
+        .as_ref()
+        .or_else(|| good.range::<Version, _>(..&args.release).next_back().copied());
+    let Some(earlier) = earlier else { return Ok(Vec::new()) };
+    let files = |version| {
+        Ok::<_, CliError>(
+            publisher.find_release(version)?.map(|one| package_files(&one)).unwrap_or_default(),
+        )
+    };
+    let brought = &files(&args.release)? - &files(earlier)?;
+    let is_judged = state.failed.contains_key(&args.release);
+    let mut heirs = Vec::new();
+    for later in good.into_iter().filter(|later| **later > args.release) {
+        if (!is_judged || state.failed.contains_key(later)) && !files(later)?.is_disjoint(&brought)
+        {
+            heirs.push(later.clone());
+        }
+    }
+    Ok(heirs)
 }
 
 /// Says what the machines that run the recalled release `version` do next.

@@ -86,16 +86,10 @@ fn repeated_versions(
     recalled: &Release,
     later: impl Iterator<Item = Release>,
 ) -> Option<String> {
-    let files = |release: &Release| -> BTreeSet<(String, String, String)> {
-        let packages = release.sets.iter().flat_map(|set| &set.packages);
-        packages
-            .map(|package| (package.name.clone(), package.version.clone(), package.sha256.clone()))
-            .collect()
-    };
-    let brought = &files(recalled) - &files(earlier);
+    let brought = &package_files(recalled) - &package_files(earlier);
     let (mut releases, mut packages) = (Vec::new(), BTreeSet::new());
     for release in later {
-        let same = &files(&release) & &brought;
+        let same = &package_files(&release) & &brought;
         releases.extend((!same.is_empty()).then(|| release.version.to_string()));
         packages.extend(same.into_iter().map(|(name, version, _)| format!("{name} {version}")));
     }
@@ -108,4 +102,10 @@ fn repeated_versions(
             abbreviated_list(packages.iter().map(String::as_str), 10),
         )
     })
+}
+
+/// Returns the name, the version and the digest of each package.
+pub(super) fn package_files(release: &Release) -> BTreeSet<(String, String, String)> {
+    let packages = release.sets.iter().flat_map(|set| &set.packages);
+    packages.map(|one| (one.name.clone(), one.version.clone(), one.sha256.clone())).collect()
 }
