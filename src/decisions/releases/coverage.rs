@@ -200,7 +200,8 @@ impl AllowedPackages {
         (!waiting.is_empty()).then(|| {
             let text = format!(
                 "{} not in {}, {} of them with updates ({} security): {}; a channel's timer \
-                 puts them into its next release; without one, give the publisher the output of \
+                 releases them if it has their archive (see `rebootctl channel show` there); \
+                 without a timer, give the publisher the output of \
                  `rebootctl channel set` from an updated machine like this one",
                 counted_with_verb(
                     installed.keys().filter(|package| is_unlisted(package)).count(),

@@ -34,7 +34,7 @@ impl<'a> Catalog<'a> {
     }
 
     /// Returns the packages that `release` has in another version than `base`.
-    pub(crate) fn changes(&self, release: &Version, base: &Version) -> Vec<&IndexEntry<'a>> {
+    fn changes(&self, release: &Version, base: &Version) -> Vec<&IndexEntry<'a>> {
         let mut changed = Vec::new();
         for (system, set) in self.releases.get(release).into_iter().flatten() {
             let old = self.releases.get(base).and_then(|sets| sets.get(system));

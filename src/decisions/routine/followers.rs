@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use lockkeeper_core::cycle::state::SERVICE_STATUS_IN_SERVICE;
+use lockkeeper_core::{cycle::state::SERVICE_STATUS_IN_SERVICE, packages::kept_back::KeepBackCode};
 use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     overview::{Fleet, FleetMachine},
+    pending::AvailableUpdate,
     record::NodeUpdateStatus,
 };
 use lockkeeper_releases::listing::ChannelListing;
@@ -73,6 +74,8 @@ pub struct Follower<'a> {
     pub retries: Vec<&'a str>,
     /// The parts of its inventory, which equal machines share.
     pub inventory: Vec<&'a str>,
+    /// The updates that its own archives offer, and that it keeps back because its release lacks them.
+    pub awaited: Vec<AvailableUpdate>,
 }
 
 impl<'a> Follower<'a> {
@@ -105,11 +108,13 @@ fn following<'a>(
 }
 
 /// Returns the documents that [`find_followers`] needs.
-pub fn inventory_ids<'a>(
+pub fn document_ids<'a>(
     fleet: &'a Fleet,
     listings: &'a [ChannelListing],
 ) -> impl Iterator<Item = DocumentId> {
-    following(fleet, listings).flat_map(|(_, _, report, _)| report.documents.inventory.clone())
+    following(fleet, listings).flat_map(|(_, _, NodeUpdateStatus { documents, .. }, _)| {
+        documents.inventory.iter().copied().chain(documents.pending)
+    })
 }
 
 /// Returns the machines that follow one of `listings`, which includes their former names.
@@ -128,6 +133,11 @@ pub fn find_followers<'a>(
         let parts =
             report.documents.inventory.iter().map(|id| documents.get(id).map(String::as_str));
         let retries = report.quarantine.iter().flat_map(|status| status.retries.keys());
+        let pending = report.documents.pending.and_then(|id| documents.get(&id));
+        let mut awaited: Vec<AvailableUpdate> =
+            pending.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        awaited
+            .retain(|update| update.kept_back.as_deref() == Some(KeepBackCode::Release.as_str()));
         let mut follower = Follower {
             id,
             name: &machine.record.name,
@@ -137,6 +147,7 @@ pub fn find_followers<'a>(
             health: judge_health(fleet, machine, report),
             retries: retries.map(String::as_str).collect(),
             inventory: parts.collect::<Option<_>>().unwrap_or_default(),
+            awaited,
         };
         let dpkg = follower.packages().find(|(name, ..)| *name == "dpkg");
         follower.system = dpkg

@@ -1,9 +1,15 @@
 //! Decides which release moves on to the next channel, why the others wait, and which are pruned.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::Timestamp;
-use lockkeeper_core::text::{abbreviated_list, format_utc};
+use lockkeeper_core::{
+    packages::deb_version::compare_deb_versions,
+    text::{abbreviated_list, format_utc},
+};
 use lockkeeper_releases::{
     listing::{ChannelListing, ReleaseOffer},
     retention::SystemsByRelease,
@@ -226,24 +232,29 @@ impl Evidence<'_, '_> {
         })
     }
 
-    /// Names the packages that `release` changes after `base`, and that none of `machines` has.
+    /// Names the versions that `release` brings after `base`, and that all `machines` lack or hold back.
     fn untried_packages(
         &self,
         release: &Version,
         base: &Version,
         machines: &[&Follower<'_>],
     ) -> Option<String> {
-        let mut names: BTreeSet<&str> =
-            self.catalog.changes(release, base).iter().map(|entry| entry.name).collect();
-        for machine in machines {
-            if names.is_empty() {
-                break;
-            }
-            for (name, ..) in machine.packages() {
-                names.remove(name);
+        let changes =
+            additions(self.catalog.releases.get(release)?, self.catalog.releases.get(base));
+        let mut untried: BTreeMap<&str, &str> = BTreeMap::new();
+        // Of the versions for several systems, any one counts.
+        for entry in changes {
+            let lowest = untried.entry(entry.name).or_insert(entry.version);
+            *lowest = std::cmp::min_by(*lowest, entry.version, |a, b| compare_deb_versions(a, b));
+        }
+        for (name, _, version) in machines.iter().flat_map(|machine| machine.packages()) {
+            if untried.get(name).is_some_and(|new| compare_deb_versions(version, new).is_ge()) {
+                untried.remove(name);
             }
         }
-        (!names.is_empty()).then(|| abbreviated_list(names, MAX_NAMES))
+        let named: Vec<String> =
+            untried.iter().map(|(name, new)| format!("{name} {new}")).collect();
+        (!named.is_empty()).then(|| abbreviated_list(named.iter().map(String::as_str), MAX_NAMES))
     }
 
     /// Returns the releases to remove from `listing`: all but the newest `keep`, and those that are needed.

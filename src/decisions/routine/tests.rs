@@ -181,6 +181,7 @@ impl World {
                 health: machine.health.clone(),
                 retries: retried.clone().map(|entry| &*entry.id).collect(),
                 inventory: vec![inventory],
+                awaited: Vec::new(),
             });
         let followers: Vec<_> = followers.collect();
         let texts = self.releases.clone();
@@ -380,9 +381,20 @@ fn a_version_that_only_beta_has_is_stopped_there() {
     world.broken = vec![(NamedVersion::new("c", "2"), false)];
     world.offer("a=2 c=2 d=2");
     world.pass(3);
-    world.assert_says("no machine of alpha has c");
+    world.assert_says("no machine of alpha has c 2");
     world.pass(400);
     assert_eq!(world.updated(2), "a=2 d=2");
+}
+
+#[test]
+fn a_version_that_alpha_holds_back_is_named_as_untried() {
+    let mut world = World::new();
+    world.offer("a=2 b=2");
+    world.pass(1);
+    world.machines[0].installed.insert("b".to_owned(), "1".to_owned());
+    world.machines[0].is_open = false;
+    world.pass(1);
+    world.assert_says("no machine of alpha has b 2");
 }
 
 #[test]

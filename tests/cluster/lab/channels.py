@@ -54,10 +54,10 @@ class Publisher:
         node.script("systemctl unmask --quiet nginx; systemctl start nginx")
 
     def type(self, command: str) -> str:
-        """Runs one command of the setup, and returns its output."""
+        """Runs one command of the setup, with a hardened server's umask, and returns its output."""
         assert not re.search(r"[;&|\n]", command), f"more than one command: {command}"
         self.typed.append(command)
-        return self.node.script(command, timeout=TIMEOUT)
+        return self.node.script(f"umask 077; {command}", timeout=TIMEOUT)
 
     def init(self, soak: str, security_soak: str) -> str:
         said = self.type(f"rebootctl channel -C {DIRECTORY} init --publish {SERVED} --soak {soak} --security-soak {security_soak}")

@@ -11,13 +11,15 @@ import re
 from pathlib import Path
 
 from lab import channels
+from lab.base import SUITE
 from lab.channels import SERVED, Publisher
 from lab.failures import count_unpacked
 from lab.fleet import Lab
 from lab.node import Node
 from lab.repo import Repo
 
-TOOL = "lab-tool"
+TOOL, OTHER = "lab-tool", "lab-other"
+INDEX = "{ dpkg-deb --field forged.deb; echo Filename: forged.deb; } > Packages"
 VERDICTS = Path(__file__).resolve().parents[3] / "docs/verdicts.md"
 
 
@@ -37,6 +39,7 @@ def scenario(lab: Lab) -> None:
     channels.offer(lab, {TOOL: "6.0"})
     failed_run_is_reported(publisher)
     publisher.install(alpha, {TOOL: "6.0"})
+    missing_source_is_reported(publisher, alpha)
 
 
 def fix_is_promoted(publisher: Publisher, alpha: Node) -> None:
@@ -109,6 +112,19 @@ def failed_run_is_reported(publisher: Publisher) -> None:
     node.write(file, settings)
     node.script(step)
     publisher.wait("the report has ended", lambda: not stalls())
+
+
+def missing_source_is_reported(publisher: Publisher, alpha: Node) -> None:
+    """The publisher's sources are replaced by one archive, which lacks a package of `alpha`."""
+    lab, sources = publisher.lab, f"{channels.DIRECTORY}/sources/debian-{SUITE}.list"
+    channels.offer(lab, {TOOL: "6.0", OTHER: "1.0"})
+    lab.install([alpha], [OTHER])
+    channels.offer(lab, {TOOL: "6.0", OTHER: "1.1"})
+    publisher.node.script(f"mkdir /srv/vendor; cd /srv/vendor; cp /root/forged.deb .; {INDEX}")
+    publisher.node.write(sources, "deb [trusted=yes] file:/srv/vendor ./\n")
+    alpha.look()
+    said = publisher.wait("it is reported", lambda: f"problem: left out: {OTHER}: " in (said := publisher.command("run")) and said)
+    assert "no source is the distribution's security archive" in said, said
 
 
 def assert_is_refused(publisher: Publisher, node: Node, version: str, why: str) -> None:

@@ -21,12 +21,13 @@ use std::io::{self, Write};
 use lockkeeper_channel::ChannelError;
 use lockkeeper_host::clock;
 use lockkeeper_publish::{ChannelDirLock, PublishError};
+use rustix::{fs::Mode, process::umask};
 
 use self::{
     args::{ChannelArgs, ChannelCommand},
     set_file::SetFile,
 };
-use super::error::CliError;
+use super::error::{CliError, EXIT_USAGE};
 use crate::output::{OutputFormat, capture_output, print_json};
 
 /// Runs a `rebootctl channel` subcommand.
@@ -50,6 +51,8 @@ pub async fn run_channel_command(args: ChannelArgs) -> Result<u8, CliError> {
 }
 
 async fn run_subcommand(args: ChannelArgs) -> Result<u8, CliError> {
+    // A web server and the agent read what is written here. The keys get a mode of their own.
+    umask(umask(Mode::empty()) & (Mode::WGRP | Mode::WOTH));
     let dir = args.folder.as_path();
     let locked_dir = match &args.command {
         // These see either the old channel or the new one.
@@ -108,7 +111,15 @@ async fn run_subcommand(args: ChannelArgs) -> Result<u8, CliError> {
         ChannelCommand::Verify { source, root } => {
             source::verify_channel(&source, &root, now).await
         }
-        ChannelCommand::Publish { target } => source::publish_channel(dir, &target, now).await,
+        ChannelCommand::Publish { target } => {
+            let Some(target) =
+                target.map_or_else(|| routine::publish_target(dir), |one| Ok(Some(one)))?
+            else {
+                let _ = writeln!(io::stderr(), "error: give a TARGET, or set up a timer");
+                return Ok(EXIT_USAGE);
+            };
+            source::publish_channel(dir, &target, now).await
+        }
         ChannelCommand::Mirror { source, target, root } => {
             source::mirror_channel_to_dir(&source, &target, &root, now).await
         }

@@ -49,18 +49,25 @@ impl SystemArchives {
                 ..LinuxDistribution::default()
             }
         };
+        let official =
+            PackageSelectionRules::new(&AllowedOrigins::Distribution, distribution.clone()).ok();
         let rules =
             PackageSelectionRules::new(origins, distribution).map_err(|error| error.to_string())?;
+        // Whoever writes a vendor's archive into the file wants its packages released.
+        let is_chosen = |archive: &_| {
+            matches!(sources, Sources::File(_))
+                && !official.as_ref().is_some_and(|official| official.allows_archive(archive))
+        };
         let foreign: BTreeSet<&str> =
             wanted.keys().map(|(_, other)| *other).filter(|other| other != arch).collect();
         let arches: Vec<&str> = [arch.as_str()].into_iter().chain(foreign).collect();
         let lists_dir = dir.join(format!("apt/{id}-{codename}-{arch}"));
         let fetched = fetch_archive_lists(&lists_dir, sources, &arches, |archive| {
-            rules.allows_archive(archive)
+            rules.allows_archive(archive) || is_chosen(archive)
         })
         .await;
-        let (lists, broken) = fetched.map_err(|error| format_error_chain(&error))?;
-        if lists.is_empty() && broken.is_empty() {
+        let (lists, mut problems) = fetched.map_err(|error| format_error_chain(&error))?;
+        if lists.is_empty() && problems.is_empty() {
             return Err(format!(
                 "no source has packages for it that this machine's packages.origins allows: see that setting, or {}",
                 files[0].display()
@@ -68,8 +75,15 @@ impl SystemArchives {
         }
         let is_security =
             |list: &ArchiveList| rules.has_security_archive(std::slice::from_ref(&list.archive));
+        if official.is_some() && problems.is_empty() && !lists.iter().any(is_security) {
+            problems.push(format!(
+                "no source is the distribution's security archive, so releases lack its fixes; \
+                 {} must have all sources, if it exists",
+                files.iter().find(|file| file.exists()).unwrap_or(&files[0]).display()
+            ));
+        }
         let lists = lists.into_iter().map(|list| (is_security(&list), list));
-        Ok((Self(lists.map(|(is_security, list)| (list, is_security)).collect()), broken))
+        Ok((Self(lists.map(|(is_security, list)| (list, is_security)).collect()), problems))
     }
 
     /// Returns each version, with the list that has it.

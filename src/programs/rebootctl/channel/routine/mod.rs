@@ -25,7 +25,7 @@ use lockkeeper_releases::{
 };
 use lockkeeper_routine::{
     blame::Blame,
-    followers::{find_followers, inventory_ids},
+    followers::{document_ids, find_followers},
     promotion::{Evidence, note_witnesses},
     state::RoutineState,
 };
@@ -63,6 +63,12 @@ pub(super) fn write_settings(
     let written = fs::create_dir_all(dir)
         .and_then(|()| state_file::replace_file_atomically(&path, text.as_bytes(), 0o644));
     written.map_err(|error| CliError::cannot_write(&path, &error))
+}
+
+/// Returns where the timer publishes to, if the directory has one.
+pub(super) fn publish_target(dir: &Path) -> Result<Option<String>, CliError> {
+    let has_timer = dir.join(ROUTINE_SETTINGS_FILE).exists();
+    has_timer.then(|| Ok(RoutineSettings::read(dir)?.publish)).transpose()
 }
 
 pub(super) async fn run_routine(dir: &Path, fleet: &LockSelectorArgs) -> Result<u8, CliError> {
@@ -165,7 +171,7 @@ async fn read_fleet(
     let connection = LockConnection::from_target(target);
     let read = async {
         let (fleet, mut documents) = (connection.fetch_fleet().await?, Documents::new());
-        let ids: BTreeSet<_> = inventory_ids(&fleet, listings).collect();
+        let ids: BTreeSet<_> = document_ids(&fleet, listings).collect();
         connection
             .visit_documents(ids, |id, text| drop(documents.insert(id, text.to_owned())))
             .await?;

@@ -20,7 +20,7 @@ use lockkeeper_releases::{
 use lockkeeper_routine::{
     catalog::{Sets, additions},
     compose::{Supply, Wanted, installed_packages, package_key},
-    followers::System,
+    followers::{Follower, System},
     promotion::Evidence,
 };
 
@@ -65,16 +65,8 @@ pub(super) async fn release_news(
         // A release that was made by hand has nothing that nodes could verify.
         let earlier = earlier.filter(|entry| entry.signed_index().is_some());
         let supply = Supply::new(&system.arch, wanted.clone(), offered, earlier.copied());
-        let listed = lists.iter().filter(|(other, _)| other == system).flat_map(|(_, names)| names);
-        let unknown: Vec<&str> = listed
-            .filter(|(name, arch)| !supply.has(package_key(name, arch, &system.arch)))
-            .map(|(name, _)| &**name)
-            .collect();
-        if !unknown.is_empty() && !archives.0.is_empty() {
-            report.waits.push(format!(
-                "left out: {}: no archive for {system} has it",
-                abbreviated_list(unknown, 5)
-            ));
+        if !archives.0.is_empty() {
+            report_unknown_packages((system, &supply), &lists, evidence.followers, report);
         }
         supplies.insert(system.clone(), supply);
     }
@@ -152,6 +144,39 @@ fn wanted_packages<'a>(
         );
     }
     wanted
+}
+
+/// Reports the packages that somebody wants updated, and that no source of the publisher has.
+fn report_unknown_packages(
+    (system, supply): (&System, &Supply<'_>),
+    lists: &[PackageList],
+    followers: &[Follower<'_>],
+    report: &mut RoutineReport,
+) {
+    let is_unknown = |name: &str, arch: &str| !supply.has(package_key(name, arch, &system.arch));
+    let listed = lists.iter().filter(|(other, _)| other == system).flat_map(|(_, names)| names);
+    let listed = listed.filter(|(name, arch)| is_unknown(name, arch)).map(|(name, _)| &**name);
+    let listed = abbreviated_list(listed, 5);
+    if !listed.is_empty() {
+        report.waits.push(format!("left out: {listed}: no archive for {system} has it"));
+    }
+    let (mut names, mut machines) = (BTreeSet::new(), BTreeSet::new());
+    for follower in followers.iter().filter(|one| one.system.as_ref() == Some(system)) {
+        for update in follower.awaited.iter().filter(|one| is_unknown(&one.name, &one.arch)) {
+            names.insert(&*update.name);
+            machines.insert(follower.name);
+        }
+    }
+    if !names.is_empty() {
+        report.problems.push(format!(
+            "left out: {}: the updates that {} would take are in no source of the publisher; \
+             put all their sources into sources/{}-{}.sources",
+            abbreviated_list(names, 5),
+            abbreviated_list(machines, 3),
+            system.distribution,
+            system.codename
+        ));
+    }
 }
 
 fn describe_news(news: &[&IndexEntry<'_>], base: Option<&semver::Version>) -> String {
