@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::packages::origin::AptArchiveIdentity;
+use lockkeeper_core::{error::format_error_chain, packages::origin::AptArchiveIdentity};
 use lockkeeper_host::{
     command::HostCommand, layout::SystemPathLayout, os_release::running_distribution,
 };
@@ -54,8 +54,16 @@ pub async fn fetch_archive_lists(
     arches: &[&str],
     is_wanted: impl Fn(&AptArchiveIdentity) -> bool,
 ) -> Result<(Vec<ArchiveList>, Vec<String>), AptError> {
-    let layout = &set_up_apt(dir, sources, arches).await?;
-    let stale = refresh::refresh_private_apt_lists(layout).await?;
+    let (layout, copies) = &set_up_apt(dir, sources, arches).await?;
+    let with_originals = |text: String| {
+        copies.iter().fold(text, |text, (copy, file)| {
+            text.replace(&*copy.to_string_lossy(), &file.to_string_lossy())
+        })
+    };
+    let stale = match refresh::refresh_private_apt_lists(layout).await {
+        Ok(stale) => stale,
+        Err(error) => return Ok((Vec::new(), vec![with_originals(format_error_chain(&error))])),
+    };
     stale_lists::hide_stale_lists(layout, &stale).await?;
     let archives = releases::query_configured_archives(layout).await?;
     let targets = apt_get::apt_command_with_private_lists(layout, "apt-get");
@@ -83,14 +91,15 @@ pub async fn fetch_archive_lists(
         });
     }
     let broken = broken_sources::broken_source_verdicts(layout);
-    Ok((lists, broken.iter().map(|verdict| verdict.text.to_string()).collect()))
+    Ok((lists, broken.iter().map(|one| with_originals(one.text.to_string())).collect()))
 }
 
+/// Returns the layout for apt, and the copy that it reads of each file of sources.
 async fn set_up_apt(
     dir: &Path,
     sources: Sources<'_>,
     arches: &[&str],
-) -> Result<SystemPathLayout, AptError> {
+) -> Result<(SystemPathLayout, Vec<(PathBuf, PathBuf)>), AptError> {
     let own = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
     let parts = dir.join("sources.list.d");
     durable::create_dir(&dir.join("var/lib/dpkg"))?;
@@ -108,11 +117,13 @@ async fn set_up_apt(
             )
         }
     };
+    let mut copies = Vec::new();
     for (number, file) in files.iter().enumerate() {
         let text = fs::read_to_string(file).map_err(AptError::io("read", file))?;
         let text = rename.iter().fold(text, |text, (own, other)| text.replace(own, other));
         let name = format!("{number:02}-{}", file.file_name().unwrap_or_default().display());
-        durable::write_root_only_file(&parts.join(name), &text)?;
+        durable::write_root_only_file(&parts.join(&name), &text)?;
+        copies.push((parts.join(name), file.clone()));
     }
     let (status, first, last) =
         (dir.join("var/lib/dpkg/status"), dir.join("first.conf"), dir.join("last.conf"));
@@ -140,7 +151,7 @@ async fn set_up_apt(
         &first,
         &format!("Dir::Etc::main \"{}\";\n", last.display()),
     )?;
-    Ok(SystemPathLayout::for_root_dir(dir, dir, &first))
+    Ok((SystemPathLayout::for_root_dir(dir, dir, &first), copies))
 }
 
 /// Looks the index `key` up in the Release file beside its local `list`. `url` is that file's directory.

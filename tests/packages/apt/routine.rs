@@ -113,6 +113,9 @@ async fn a_dropped_fix_is_installed_with_the_signature_of_its_archive_however_th
     assert_eq!(fixture.update().await.current, Some(latest_release(&fixture).version));
     assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
     assert!(rebootctl(&fixture, &["run"]).contains("alpha 1.2 (security)"));
+    fs::remove_dir_all(fixture.archive.path()).unwrap();
+    let said = rebootctl(&fixture, &["run"]);
+    assert!(said.contains("problem: ") && said.contains("/channel/sources/"), "{said}");
 }
 
 #[tokio::test]

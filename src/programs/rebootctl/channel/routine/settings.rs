@@ -1,6 +1,10 @@
 //! The timer's settings in a channel directory, and the administrator's lists of packages.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use lockkeeper_releases::routine_report::ROUTINE_SETTINGS_FILE;
 use lockkeeper_routine::{
@@ -103,7 +107,7 @@ pub(super) type PackageList = (System, Vec<(String, String)>);
 pub(super) fn read_package_lists(dir: &Path) -> Result<Vec<PackageList>, CliError> {
     let files =
         fs::read_dir(dir.join("lists")).into_iter().flatten().flatten().map(|entry| entry.path());
-    let read = |path: std::path::PathBuf| {
+    let read = |path: PathBuf| {
         let failed = |why: &str| CliError::Failed(format!("{}: {why}", path.display()));
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let system = match name.rsplitn(3, '-').collect::<Vec<_>>()[..] {
@@ -111,7 +115,8 @@ pub(super) fn read_package_lists(dir: &Path) -> Result<Vec<PackageList>, CliErro
             _ => None,
         };
         let system = system.ok_or_else(|| failed("name it like debian-bookworm-amd64.list"))?;
-        let text = fs::read_to_string(&path).map_err(|error| failed(&error.to_string()))?;
+        let bytes = fs::read(&path).map_err(|error| failed(&error.to_string()))?;
+        let text = String::from_utf8(bytes).map_err(|_| failed("save it as UTF-8"))?;
         let words = text
             .trim_start_matches('\u{feff}')
             .lines()
@@ -126,5 +131,7 @@ pub(super) fn read_package_lists(dir: &Path) -> Result<Vec<PackageList>, CliErro
         let packages = packages.collect::<Result<_, _>>()?;
         Ok((system, packages))
     };
-    files.filter(|path| path.extension().is_some_and(|end| end == "list")).map(read).collect()
+    let is_list =
+        |path: &PathBuf| path.extension().is_some_and(|end| end == "list" || end == "txt");
+    files.filter(is_list).map(read).collect()
 }
