@@ -36,6 +36,7 @@ pub fn record_of(
         kept_back: &[],
         groups: &["default".to_owned()],
         versions: &SoftwareVersions::default(),
+        taken_back: &[],
         pace: NodeTimings::default(),
         security: None,
         security_limit: std::time::Duration::ZERO,

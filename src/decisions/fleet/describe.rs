@@ -60,6 +60,8 @@ pub struct NodeRecordInputs<'a> {
     /// The machine's lock groups.
     pub groups: &'a [String],
     pub versions: &'a SoftwareVersions,
+    /// See [`NodeUpdateStatus::taken_back`].
+    pub taken_back: &'a [String],
     /// The machine's configured lock and check intervals.
     pub pace: NodeTimings,
     pub security: Option<&'a SecurityWait>,
@@ -126,6 +128,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
             .collect(),
         groups: inputs.groups.to_vec(),
         versions: inputs.versions.clone(),
+        taken_back: inputs.taken_back.iter().take(MAX_NODE_RECORD_LIST_ENTRIES).cloned().collect(),
         staged: state
             .staged
             .as_ref()

@@ -104,6 +104,9 @@ pub struct NodeUpdateStatus {
     /// The machine's lock groups.
     pub groups: Vec<String>,
     pub versions: SoftwareVersions,
+    /// The newest releases of its channel that had passed its health checks, and were rolled back later.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub taken_back: Vec<String>,
     /// Packages that are ready to install. An image counts as one.
     pub staged: PackageCount,
     /// Packages that have a newer version which will not be installed.

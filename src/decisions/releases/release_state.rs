@@ -34,6 +34,9 @@ pub struct NodeReleaseState {
     pub partial: Option<Version>,
     /// Releases that failed on this node and were rolled back.
     pub denied: BTreeSet<Version>,
+    /// Those of them that had passed the health checks first.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub taken_back: BTreeSet<Version>,
     /// The ids of the failed plans of each denied release.
     #[serde(default)]
     pub failed: BTreeMap<Version, BTreeSet<PlanId>>,
@@ -194,6 +197,7 @@ impl NodeReleaseState {
         timing: RollbackTiming,
     ) -> bool {
         if timing == RollbackTiming::AfterConfirmation {
+            self.taken_back.insert(version.clone());
             self.partial.take_if(|partial| *partial == version);
             if self.current.as_ref() == Some(&version) {
                 self.current = self.previous.take();
@@ -206,6 +210,7 @@ impl NodeReleaseState {
     /// Allows a denied release to be tried again. Returns whether it was denied.
     pub fn allow_denied_release(&mut self, version: &Version) -> bool {
         self.failed.remove(version);
+        self.taken_back.remove(version);
         self.denied.remove(version)
     }
 
@@ -225,6 +230,7 @@ impl Default for NodeReleaseState {
             previous: None,
             partial: None,
             denied: BTreeSet::new(),
+            taken_back: BTreeSet::new(),
             failed: BTreeMap::new(),
             allowed: None,
             images: None,

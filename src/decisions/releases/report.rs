@@ -22,6 +22,9 @@ pub struct ChannelCheckReport {
     pub current: Option<Version>,
     /// A release that is only partly installed on this node.
     pub partial: Option<Version>,
+    /// The releases that had passed the health checks here, and were rolled back later.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub taken_back: BTreeSet<Version>,
     /// The release to update to.
     pub target: Option<Version>,
     /// The target release's notes.
@@ -58,6 +61,7 @@ impl ChannelCheckReport {
             return;
         }
         (self.current, self.partial) = (releases.current.clone(), releases.partial.clone());
+        self.taken_back.clone_from(&releases.taken_back);
         let is_running =
             |target: &Version| self.partial.is_none() && self.current.as_ref() == Some(target);
         self.target.take_if(|target| is_running(target) || releases.denied.contains(target));

@@ -183,22 +183,30 @@ impl Blame {
         }
     }
 
-    /// A machine that runs an older release than it has vouched for was rolled back, and only a person knows why.
+    /// Notes the rollbacks that the quarantine does not explain, so that only a person knows their reason.
     fn note_rollbacks(
         &self,
         catalog: &Catalog<'_>,
         followers: &[Follower<'_>],
         state: &mut RoutineState,
     ) {
-        for (release, witnesses) in &state.witnesses {
+        for release in catalog.releases.keys() {
             if state.failed.contains_key(release) || self.on_trial.contains_key(release) {
                 continue;
             }
-            for follower in followers.iter().filter(|one| witnesses.contains_key(one.id)) {
-                if let Some(older) = follower.release.as_ref().filter(|older| *older < release) {
-                    let why = format!("was rolled back on {}", follower.name);
-                    let suspects = catalog.changed_sources(release, older);
-                    state.withdrawn.entry(release.clone()).or_insert(Withdrawal { why, suspects });
+            for follower in followers {
+                let older = follower.release.as_ref().filter(|older| *older < release);
+                let has_vouched =
+                    state.witnesses.get(release).is_some_and(|all| all.contains_key(follower.id));
+                if follower.taken_back.contains(release) || (has_vouched && older.is_some()) {
+                    let before =
+                        || catalog.releases.range(..release).next_back().map(|(one, _)| one);
+                    let suspects =
+                        older.or_else(before).map(|base| catalog.changed_sources(release, base));
+                    state.withdrawn.entry(release.clone()).or_insert(Withdrawal {
+                        why: format!("was rolled back on {}", follower.name),
+                        suspects: suspects.unwrap_or_default(),
+                    });
                 }
             }
         }

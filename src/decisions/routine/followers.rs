@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use lockkeeper_core::{cycle::state::SERVICE_STATUS_IN_SERVICE, packages::kept_back::KeepBackCode};
+use lockkeeper_core::{
+    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
+    packages::kept_back::KeepBackCode,
+};
 use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     overview::{Fleet, FleetMachine},
@@ -67,6 +70,10 @@ pub struct Follower<'a> {
     /// The channel's present name.
     pub channel: &'a str,
     pub release: Option<Version>,
+    /// The releases that were rolled back on it after they had passed. Agents before 0.5 tell none.
+    pub taken_back: Vec<Version>,
+    /// Why it may lack its channel's newest release, if it says so.
+    pub obstacle: Option<&'a str>,
     /// `None` until its whole inventory is known.
     pub system: Option<System>,
     pub health: Health,
@@ -143,6 +150,8 @@ pub fn find_followers<'a>(
             name: &machine.record.name,
             channel,
             release: report.versions.release.as_deref().and_then(|text| text.parse().ok()),
+            taken_back: report.taken_back.iter().filter_map(|text| text.parse().ok()).collect(),
+            obstacle: find_obstacle(report),
             system: None,
             health: judge_health(fleet, machine, report),
             retries: retries.map(String::as_str).collect(),
@@ -156,6 +165,13 @@ pub fn find_followers<'a>(
         follower
     };
     following(fleet, listings).map(describe).collect()
+}
+
+fn find_obstacle(report: &NodeUpdateStatus) -> Option<&str> {
+    let codes = [VerdictCode::ChannelProblem, VerdictCode::ReleaseIncomplete];
+    let of_channel =
+        report.other_verdicts.iter().find(|one| codes.iter().any(|code| one.has_code(*code)));
+    of_channel.map(|verdict| &*verdict.text).or(report.verdict_since.map(|_| &*report.verdict))
 }
 
 /// Returns the distribution's id and codename. Agents before 0.5 publish only `PRETTY_NAME`.
@@ -181,7 +197,7 @@ fn judge_health(fleet: &Fleet, machine: &FleetMachine, report: &NodeUpdateStatus
     } else if let Some(group) = report.groups.iter().find(is_halted) {
         Health::Bad(format!("is in group {group}, which is halted"))
     } else if machine.service() != SERVICE_STATUS_IN_SERVICE || report.failed_since.is_some() {
-        Health::Busy("is not in service".to_owned())
+        Health::Busy("is in an update, or has failed in one".to_owned())
     } else if watched.is_none() {
         Health::Unknown("does not watch its services (set fleet.keep_majority = true)".to_owned())
     } else if let Some(outage) = outage {

@@ -217,7 +217,10 @@ impl Evidence<'_, '_> {
                 Health::Good if one.release.as_ref() > Some(release) => {
                     format!("{} has skipped it", one.name)
                 }
-                Health::Good => format!("{} has not installed it yet", one.name),
+                Health::Good => {
+                    let why = one.obstacle.map(|why| format!(" ({why})")).unwrap_or_default();
+                    format!("{} has not installed it yet{why}", one.name)
+                }
                 Health::Busy(why) | Health::Unknown(why) | Health::Bad(why) => {
                     format!("{} {why}", one.name)
                 }

@@ -177,6 +177,8 @@ impl World {
                 name: machine.channel,
                 channel: machine.channel,
                 release: machine.release.clone(),
+                taken_back: Vec::new(),
+                obstacle: None,
                 system: Some(system.clone()),
                 health: machine.health.clone(),
                 retries: retried.clone().map(|entry| &*entry.id).collect(),

@@ -90,6 +90,7 @@ impl TimelineAndMetricsWriter {
                 channel: settings.channel.as_ref().map(|channel| channel.name.clone()),
                 ..node::running_software_versions()
             },
+            taken_back: &snapshot.taken_back,
             security: security.as_ref(),
             security_limit: settings.fleet.security_limit,
             keep_rollback: settings.packages.keep_rollback,

@@ -60,6 +60,8 @@ pub struct AgentSnapshot {
     pub group_reader: Option<GroupReader>,
     /// The release of its channel that this machine runs.
     pub release: Option<String>,
+    /// The releases that were rolled back after they had passed, the newest first.
+    pub taken_back: Vec<String>,
     /// The progress of staging or installing. The driver fills it in.
     pub progress: Option<UpdateTaskProgress>,
 }
@@ -93,6 +95,7 @@ impl AgentSnapshot {
             fleet_store: Arc::clone(store),
             group_reader: None,
             release: None,
+            taken_back: Vec::new(),
             progress: None,
         }
     }
@@ -108,6 +111,7 @@ impl AgentSnapshot {
     #[must_use]
     pub(crate) fn with_channel_report(mut self, report: &ChannelCheckReport) -> Self {
         self.release = report.current.as_ref().map(ToString::to_string);
+        self.taken_back = report.taken_back.iter().rev().map(ToString::to_string).collect();
         self.with_informational_verdicts(report.verdicts().iter())
     }
 

@@ -220,6 +220,7 @@ pub async fn evaluate_channel(
         }
         return Err(ChannelFollowError::NoPacingResponse(pacer.url().to_string()));
     }
+    report.taken_back.clone_from(&memory.taken_back);
     let no_release = format!("{name} has no release for this machine");
     let lasting_hold = lasting_hold
         .or_else(|| (release.is_none() && report.held.is_empty()).then(|| no_release.clone()));

@@ -39,6 +39,7 @@ def scenario(lab: Lab) -> None:
     channels.offer(lab, {TOOL: "6.0"})
     failed_run_is_reported(publisher)
     publisher.install(alpha, {TOOL: "6.0"})
+    rollback_between_two_runs_is_noticed(publisher, alpha)
     missing_source_is_reported(publisher, alpha)
 
 
@@ -112,6 +113,16 @@ def failed_run_is_reported(publisher: Publisher) -> None:
     node.write(file, settings)
     node.script(step)
     publisher.wait("the report has ended", lambda: not stalls())
+
+
+def rollback_between_two_runs_is_noticed(publisher: Publisher, alpha: Node) -> None:
+    channels.offer(publisher.lab, {TOOL: "7.0"})
+    publisher.run_service()
+    publisher.install(alpha, {TOOL: "7.0"})
+    alpha.rebootctl("rollback", "--yes", "--wait", timeout=channels.TIMEOUT)
+    publisher.wait(
+        "it is left out", lambda: re.search(f"problem: left out: {TOOL} 7.0: .* rolled back on alpha-1", publisher.command("run"))
+    )
 
 
 def missing_source_is_reported(publisher: Publisher, alpha: Node) -> None:
