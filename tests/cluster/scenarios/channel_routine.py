@@ -119,7 +119,7 @@ def rollback_between_two_runs_is_noticed(publisher: Publisher, alpha: Node) -> N
     channels.offer(publisher.lab, {TOOL: "7.0"})
     publisher.run_service()
     publisher.install(alpha, {TOOL: "7.0"})
-    alpha.rebootctl("rollback", "--yes", "--wait", timeout=channels.TIMEOUT)
+    alpha.run("rebootctl", "rollback", "--yes", "--wait", timeout=channels.TIMEOUT)
     publisher.wait(
         "it is left out", lambda: re.search(f"problem: left out: {TOOL} 7.0: .* rolled back on alpha-1", publisher.command("run"))
     )
