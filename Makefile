@@ -363,6 +363,10 @@ bench-stale: needs-lab $(DEB)
 bench-baseline: needs-cluster $(DEB)
 	$(SUDO) benches/baseline --deb $(DEB)
 
+## bench-release: making a channel's release of 3,000 packages, compared with apt-get update and a simulated upgrade
+bench-release: needs-lab $(DEB)
+	$(SUDO) benches/release --deb $(DEB)
+
 ## bench-image: staging an image, compared with network, disk, decoder and other updaters
 bench-image: needs-bench-image
 	$(SUDO_WITH_PATH) benches/images
