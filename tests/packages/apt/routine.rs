@@ -242,6 +242,7 @@ async fn a_recall_takes_the_later_releases_with_its_versions_along() {
     fixture.update().await;
     assert_eq!(fixture.installed_versions(), ["1.1", "1.1"]);
 
+    rebootctl(&fixture, &["recall", &releases[1], "--reason", "slow"]);
     let said = rebootctl(
         &fixture,
         &["recall", &releases[1], "--reason", "slow", "--back-to", &releases[0]],

@@ -100,13 +100,9 @@ fn find_heirs(
     let Some(state) = routine_state::read_state(dir)? else { return Ok(Vec::new()) };
     let mut listings = publisher.listings()?;
     listings.retain(|listing| args.channel.as_ref().is_none_or(|only| *only == listing.channel));
-    let offers = listings.iter().flat_map(|listing| &listing.releases);
-    let good: BTreeSet<&Version> =
-        offers.filter(|offer| offer.recalled.is_none()).map(|offer| &offer.version).collect();
-    let earlier = args
-        .back_to
-        .as_ref()
-        .or_else(|| good.range::<Version, _>(..&args.release).next_back().copied());
+    let offers = || listings.iter().flat_map(|listing| &listing.releases);
+    let good = offers().filter(|offer| offer.recalled.is_none()).map(|offer| &offer.version);
+    let earlier = args.back_to.as_ref().or_else(|| good.filter(|one| **one < args.release).max());
     let Some(earlier) = earlier else { return Ok(Vec::new()) };
     let files = |version| {
         Ok::<_, CliError>(
@@ -116,7 +112,11 @@ fn find_heirs(
     let brought = &files(&args.release)? - &files(earlier)?;
     let is_judged = state.failed.contains_key(&args.release);
     let mut heirs = Vec::new();
-    for later in good.into_iter().filter(|later| **later > args.release) {
+    // A recall can be repeated, to add `--back-to`.
+    let open = offers().filter(|offer| offer.recalled.is_none() || args.back_to.is_some());
+    let later: BTreeSet<&Version> =
+        open.map(|offer| &offer.version).filter(|one| **one > args.release).collect();
+    for later in later {
         if (!is_judged || state.failed.contains_key(later)) && !files(later)?.is_disjoint(&brought)
         {
             heirs.push(later.clone());
