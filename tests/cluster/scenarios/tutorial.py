@@ -44,6 +44,8 @@ def scenario(lab: Lab) -> None:
     lab.repo.publish()
     reader.follow("docs/failed-update.md", "The fix")
 
+    # The manual shows the failed check beside a staged update.
+    third.rebootctl("check")
     lab.repo.take_away()
     assert third.rebootctl("check", check=False).returncode == 1
     reader.follow("docs/troubleshooting.md", "Finding the cause")
