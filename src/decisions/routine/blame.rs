@@ -53,7 +53,7 @@ pub struct Blame {
 pub struct Proposal<'a> {
     pub sets: Sets<'a>,
     held: LeftOut,
-    /// What it was composed without.
+    /// The versions that were excluded when the sets were composed.
     left_out: LeftOut,
 }
 
@@ -106,7 +106,7 @@ impl Blame {
         let is_covered =
             |named: NamedVersion| entry.versions.iter().any(|version| version.covers(&named));
         for release in catalog.releases.keys() {
-            if is_covered(NamedVersion::new(RELEASE, &release.to_string()))
+            if is_covered(release_in_quarantine(release))
                 || catalog.entries(release).any(|package| is_covered(package.source()))
             {
                 let text =
@@ -266,6 +266,12 @@ impl Blame {
             && (latest.is_some_and(replaces)
                 || !additions(&proposal.sets, latest.map(|(_, sets)| sets)).is_empty())
     }
+}
+
+/// Returns a whole release as the quarantine names it.
+#[must_use]
+pub fn release_in_quarantine(release: &Version) -> NamedVersion {
+    NamedVersion::new(RELEASE, &release.to_string())
 }
 
 impl Search {

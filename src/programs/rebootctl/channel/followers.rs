@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use lockkeeper_core::{packages::version::NamedVersion, quarantine::Quarantine};
 use lockkeeper_fleet::{overview::Fleet, select::MachineSelection};
 use lockkeeper_releases::{listing::ChannelListing, release::Release};
-use lockkeeper_routine::state::RoutineState;
+use lockkeeper_routine::{blame::release_in_quarantine, state::RoutineState};
 use serde::Serialize;
 
 use super::warnings::warn;
@@ -88,8 +88,7 @@ pub(super) fn find_failure(
     }
     let packages = release.sets.iter().flat_map(|set| &set.packages);
     let packages = packages.map(|package| NamedVersion::new(&package.name, &package.version));
-    let all: Vec<_> =
-        packages.chain([NamedVersion::new("release", &release.version.to_string())]).collect();
+    let all: Vec<_> = packages.chain([release_in_quarantine(&release.version)]).collect();
     quarantine?.entries.iter().find_map(|entry| {
         let bad = entry.versions.iter().find(|bad| all.iter().any(|named| bad.covers(named)))?;
         Some(format!("{} is quarantined by {}", bad.named, entry.by))
