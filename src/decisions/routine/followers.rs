@@ -1,4 +1,4 @@
-//! What the fleet's records say about the machines that follow a directory's channels.
+//! Reads the machines that follow a directory's channels from the fleet's records.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -41,7 +41,7 @@ pub struct Wait {
     pub needs_person: bool,
 }
 
-/// What happens between a channel and the next.
+/// The decision on promotions from one channel to the next.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Step {
     /// The release to promote, and the evidence for it.

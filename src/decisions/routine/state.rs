@@ -1,4 +1,4 @@
-//! What the timer remembers from one run to the next.
+//! The state that the timer keeps between its runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -53,7 +53,7 @@ impl SystemArchives {
             PackageSelectionRules::new(&AllowedOrigins::Distribution, distribution.clone()).ok();
         let rules =
             PackageSelectionRules::new(origins, distribution).map_err(|error| error.to_string())?;
-        // Whoever writes a vendor's archive into the file wants its packages released.
+        // A vendor's archive in the file counts, even if packages.origins lacks it.
         let is_chosen = |archive: &_| {
             matches!(sources, Sources::File(_))
                 && !official.as_ref().is_some_and(|official| official.allows_archive(archive))

@@ -79,7 +79,7 @@ pub(super) async fn run_routine(dir: &Path, fleet: &LockSelectorArgs) -> Result<
     let mut errors = Vec::new();
     match RoutineSettings::read(dir) {
         Ok(settings) => {
-            // Whatever else fails, the machines must keep trusting the channel.
+            // The signatures are renewed even after an error, so that the channel does not expire.
             errors.extend(
                 Box::pin(decide(dir, &settings, fleet, (&mut state, &mut report))).await.err(),
             );
@@ -134,7 +134,7 @@ async fn decide(
     let catalog = stored.catalog();
     let blame = Blame::new(&catalog, &followers, &fleet.quarantine, state, now);
     note_witnesses(&catalog, &followers, state, now);
-    // What was found out about a release must outlast that release.
+    // The state is saved before any release is pruned, because it is derived from the releases.
     write_state(dir, state)?;
     let evidence = Evidence {
         catalog: &catalog,
