@@ -54,9 +54,14 @@ impl SmallServer {
         self.disk.0.path().join("ballast")
     }
 
+    /// Truncates the ballast. A deleted file would keep its space while a child of another test's thread has it open.
+    fn free_all(&self) {
+        fs::write(self.ballast(), "").unwrap();
+    }
+
     /// Fills the disk until this much is free beyond the reserve.
     fn leave_spare(&self, bytes: i64) {
-        let _ = fs::remove_file(self.ballast());
+        self.free_all();
         let room = self.room();
         let size = (room.bytes - room.reserve_bytes).checked_add_signed(-bytes).unwrap();
         fs::write(self.ballast(), vec![1; size.try_into().unwrap()]).unwrap();
@@ -197,7 +202,7 @@ async fn going_without_a_rollback_is_the_last_resort_and_only_for_what_does_not_
     check(layout).await.unwrap();
     assert!(plans::is_staged(layout, &plan.id), "nothing has changed");
 
-    fs::remove_file(server.ballast()).unwrap();
+    server.free_all();
     assert_eq!(server.unsaved(&check_and_stage(system).await), [""; 0]);
     assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
@@ -216,7 +221,7 @@ async fn nothing_is_staged_into_the_reserve_of_bytes_or_inodes() {
     let error = check(layout).await.unwrap_err().to_string();
     assert!(error.ends_with("is full"), "{error}");
 
-    fs::remove_file(server.ballast()).unwrap();
+    server.free_all();
     for number in server.room().reserve_inodes..server.room().inodes {
         fs::write(server.ballast().with_extension(number.to_string()), "").unwrap();
     }
@@ -284,7 +289,7 @@ async fn the_stage_and_then_the_kept_rollback_are_given_back_but_never_an_update
         assert!(!server.room().is_below_reserve());
     }
 
-    fs::remove_file(server.ballast()).unwrap();
+    server.free_all();
     assert!(check(layout).await.unwrap().needs_staging);
     check_and_stage(system).await;
     assert_eq!(apply(system, &staged).await, InstallReport::Applied);
