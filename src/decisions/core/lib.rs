@@ -23,4 +23,6 @@ pub mod reason;
 pub mod reboot;
 pub mod text;
 pub mod time;
-pub mod window;
+
+// The policy has its types.
+pub use lockkeeper_window as window;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::{
+use crate::{
     calendar::{WindowOccurrence, timestamp_add_saturating, timestamp_sub_saturating},
     definition::{MaintenanceFreeze, MaintenanceWindow, SCHEDULE_SEARCH_HORIZON},
 };
@@ -30,14 +30,14 @@ impl MaintenanceOpening {
 
 /// A schedule prepared for searching from one instant: its freezes are resolved to timestamps, and
 /// the search has an upper bound.
-pub(super) struct ScheduleSearch<'a> {
+pub(crate) struct ScheduleSearch<'a> {
     windows: &'a [MaintenanceWindow],
     freezes: Vec<(WindowOccurrence, &'a str)>,
     until: Timestamp,
 }
 
 impl<'a> ScheduleSearch<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         windows: &'a [MaintenanceWindow],
         freezes: &'a [MaintenanceFreeze],
         now: Timestamp,
@@ -51,19 +51,19 @@ impl<'a> ScheduleSearch<'a> {
     }
 
     /// Returns the reason of the first listed freeze that contains `instant`, if any.
-    pub(super) fn freeze_reason(&self, instant: Timestamp) -> Option<String> {
+    pub(crate) fn freeze_reason(&self, instant: Timestamp) -> Option<String> {
         self.freezes_at(instant).next().map(|(_, reason)| (*reason).to_owned())
     }
 
     /// Returns whether a window contains `instant`, ignoring freezes. Always true for a schedule
     /// without windows.
-    pub(super) fn is_in_window(&self, instant: Timestamp) -> bool {
+    pub(crate) fn is_in_window(&self, instant: Timestamp) -> bool {
         let windows = self.windows;
         windows.is_empty() || windows.iter().any(|window| window.contains(instant))
     }
 
     /// Returns the opening that contains `instant`, which must not be inside a freeze.
-    pub(super) fn opening_containing(&self, instant: Timestamp) -> Option<MaintenanceOpening> {
+    pub(crate) fn opening_containing(&self, instant: Timestamp) -> Option<MaintenanceOpening> {
         self.is_in_window(instant).then(|| MaintenanceOpening {
             opens: self.opening_start(instant),
             closes: self.opening_end(instant),
@@ -72,7 +72,7 @@ impl<'a> ScheduleSearch<'a> {
 
     /// Returns the openings that start at or after `from`, in order. `from` must not be in the
     /// middle of an opening.
-    pub(super) fn openings(
+    pub(crate) fn openings(
         &self,
         from: Timestamp,
     ) -> impl Iterator<Item = MaintenanceOpening> + '_ {
@@ -80,7 +80,7 @@ impl<'a> ScheduleSearch<'a> {
     }
 
     /// Returns the first opening that starts at or after `from`.
-    pub(super) fn opening_from(&self, from: Timestamp) -> Option<MaintenanceOpening> {
+    pub(crate) fn opening_from(&self, from: Timestamp) -> Option<MaintenanceOpening> {
         let mut at = from;
         while at < self.until {
             if let Some(end) = self.freezes_at(at).map(|(frozen, _)| frozen.closes).max() {

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use jiff::{Timestamp, tz::TimeZone};
 
-use self::{calendar::timestamp_add_saturating, openings::ScheduleSearch};
 pub use self::{
     definition::{
         MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow, MonthlyWeekday,
@@ -28,6 +27,7 @@ pub use self::{
     },
     openings::MaintenanceOpening,
 };
+use crate::{calendar::timestamp_add_saturating, openings::ScheduleSearch};
 
 /// The times at which this node may be taken down. Without any windows, every time outside a freeze
 /// is allowed.

@@ -9,22 +9,22 @@ use jiff::{
     tz::{AmbiguousOffset, AmbiguousTimestamp, TimeZone},
 };
 
-use super::definition::{
+use crate::definition::{
     MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow, MonthlyWeekday,
     SCHEDULE_SEARCH_HORIZON,
 };
 
 /// One concrete occurrence of a window or freeze, from `opens` (inclusive) to `closes` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WindowOccurrence {
-    pub(super) opens: Timestamp,
-    pub(super) closes: Timestamp,
+pub(crate) struct WindowOccurrence {
+    pub(crate) opens: Timestamp,
+    pub(crate) closes: Timestamp,
 }
 
 impl MaintenanceWindow {
     /// Returns the window's occurrences near `instant`. They include every occurrence that contains
     /// `instant` or ends at it, and possibly others.
-    pub(super) fn occurrences_around(
+    pub(crate) fn occurrences_around(
         &self,
         instant: Timestamp,
     ) -> impl Iterator<Item = WindowOccurrence> + '_ {
@@ -38,14 +38,14 @@ impl MaintenanceWindow {
     }
 
     /// Returns whether the window is open at `instant`.
-    pub(super) fn contains(&self, instant: Timestamp) -> bool {
+    pub(crate) fn contains(&self, instant: Timestamp) -> bool {
         self.occurrences_around(instant)
             .any(|found| found.opens <= instant && instant < found.closes)
     }
 
     /// Returns when the window next opens, strictly after `instant`. Returns `None` if it does not
     /// open within [`SCHEDULE_SEARCH_HORIZON`], as "the fifth Monday of February" rarely does.
-    pub(super) fn next_opening_after(&self, instant: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn next_opening_after(&self, instant: Timestamp) -> Option<Timestamp> {
         let first = self.date_at(instant).saturating_sub(day_span(2));
         let horizon = timestamp_add_saturating(instant, SCHEDULE_SEARCH_HORIZON);
         let last = self.date_at(horizon).saturating_add(day_span(1));
@@ -104,7 +104,7 @@ impl MonthlyWeekday {
 impl MaintenanceFreeze {
     /// Returns the period from the first instant of `from` to the last instant of `to`, which may
     /// be empty.
-    pub(super) fn frozen_period(&self) -> WindowOccurrence {
+    pub(crate) fn frozen_period(&self) -> WindowOccurrence {
         let opens =
             first_instant_of_local_time(&self.zone, self.from.to_datetime(Time::midnight()));
         let closes = match self.to.tomorrow() {
@@ -118,7 +118,7 @@ impl MaintenanceFreeze {
 }
 
 /// Returns the first instant at which clocks in `zone` show `at`, or jump past it.
-pub(super) fn first_instant_of_local_time(zone: &TimeZone, at: DateTime) -> Timestamp {
+pub(crate) fn first_instant_of_local_time(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
         AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => {
@@ -160,12 +160,12 @@ fn clamp_to_timestamp_range(found: Result<Timestamp, jiff::Error>, at: DateTime)
 }
 
 /// Returns `instant + by`, saturating at the latest supported timestamp.
-pub(super) fn timestamp_add_saturating(instant: Timestamp, by: Duration) -> Timestamp {
+pub(crate) fn timestamp_add_saturating(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
 /// Returns `instant − by`, saturating at the earliest supported timestamp.
-pub(super) fn timestamp_sub_saturating(instant: Timestamp, by: Duration) -> Timestamp {
+pub(crate) fn timestamp_sub_saturating(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_sub(by).unwrap_or(Timestamp::MIN)
 }
 
