@@ -251,9 +251,9 @@ FUZZ_SECONDS ?= 60
 fuzz: needs-build
 	scripts/fuzz $(FUZZ_SECONDS)
 
-## test-models: the deepest searches of the core's and the lock's states
+## test-models: the deepest searches of the core's and the lock's states, and simulations with new seeds
 test-models: needs-build
-	cargo test --locked --test models -- core_model:: lock_model::
+	PROPTEST_CASES=5000 cargo test --locked --test models -- core_model:: lock_model:: core_properties::
 
 ## test-lock-faults: a thousand rounds of the lock while etcd members fail; needs an idle machine
 test-lock-faults: needs-test-system

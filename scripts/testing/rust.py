@@ -39,6 +39,8 @@ SLOWEST_MODELS = (
 )
 # `make test-long`, and `cargo test` by itself, go through a thousand rounds and search the models deeper.
 SHORTER = {"LOCK_FAULTS_ROUNDS": "120", "MODEL_QUICK": "1"}
+# With a fixed seed a failure repeats, so it need not be saved in the source tree. `make test-models` takes new seeds.
+SEEDED = {"PROPTEST_RNG_SEED": "1", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
 
 
 def suite_of(program: str, test: str) -> str:
@@ -66,7 +68,7 @@ class Program:
         tests = self.tests_of(suite)
         command = ["nice", f"-n{niceness}", self.executable, *([f"--test-threads={threads}"] if threads else []), "--exact", *tests]
         # Only root has apparmor_parser, nginx and haproxy in its path.
-        env = SHORTER | {"CARGO_MANIFEST_DIR": str(self.crate), "PATH": f"{os.environ['PATH']}:/usr/sbin"}
+        env = SHORTER | SEEDED | {"CARGO_MANIFEST_DIR": str(self.crate), "PATH": f"{os.environ['PATH']}:/usr/sbin"}
         return Part(self.name, command, self.crate, env, expected=f"test result: ok. {len(tests)} passed; 0 failed; 0 ignored;")
 
 
