@@ -118,9 +118,11 @@ pub fn find_in_inventory<'a>(part: &'a str, package: &'a str) -> impl Iterator<I
     })
 }
 
-/// Returns the names, without architecture, and the versions in an inventory part.
-pub(super) fn inventory_versions(part: &str) -> impl Iterator<Item = (&str, &str)> {
-    part.lines()
-        .filter_map(|line| line.split_once(' '))
-        .map(|(name, version)| (without_architecture(name), version))
+/// Returns the name, the architecture and the version of each package in an inventory part. The architecture may
+/// be empty.
+pub fn parse_inventory(part: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+    part.lines().filter_map(|line| line.split_once(' ')).map(|(package, version)| {
+        let (name, arch) = package.split_once(':').unwrap_or((package, ""));
+        (name, arch, version)
+    })
 }

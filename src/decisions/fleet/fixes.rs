@@ -20,7 +20,7 @@ use lockkeeper_core::{
 };
 
 use super::{
-    documents::{DocumentId, inventory_part_index, inventory_versions},
+    documents::{DocumentId, inventory_part_index, parse_inventory},
     overview::{Fleet, FleetMachine},
     pending::{AvailableUpdate, start_of_day},
     record::{NodeUpdateStatus, SecurityWait},
@@ -157,8 +157,8 @@ impl FixDocuments {
 
     pub fn add(&mut self, id: DocumentId, document: &str) {
         if !document.starts_with('[') {
-            let named = inventory_versions(document).filter(|(name, _)| self.names.contains(*name));
-            let lines = named.flat_map(|(name, version)| [name, " ", version, "\n"]);
+            let named = parse_inventory(document).filter(|(name, ..)| self.names.contains(*name));
+            let lines = named.flat_map(|(name, _, version)| [name, " ", version, "\n"]);
             self.inventories.insert(id, lines.collect());
         } else if let Ok(mut updates) = serde_json::from_str::<Vec<AvailableUpdate>>(document) {
             let is_complete =
@@ -274,9 +274,9 @@ impl FixDocuments {
         let part =
             report.documents.inventory_part_of(name).and_then(|id| self.inventories.get(&id));
         let Some(part) = part else { return FixStatus::Unknown };
-        let versions = inventory_versions(part)
-            .filter(|(package, _)| *package == name)
-            .map(|(_, version)| version);
+        let versions = parse_inventory(part)
+            .filter(|(package, ..)| *package == name)
+            .map(|(.., version)| version);
         let Some(version) = versions.min_by(|a, b| compare_deb_versions(a, b)) else {
             return FixStatus::Fixed;
         };
@@ -336,11 +336,11 @@ impl FixDocuments {
 /// Returns the packages in an inventory `part` that lack a fix, with the day on which a machine first
 /// installed it.
 fn find_lacking<'a>(part: &'a str, fixes: &BTreeMap<&str, Steps<'_>>) -> Vec<(&'a str, Timestamp)> {
-    let lacks = |(name, version): (&'a str, &str)| {
+    let lacks = |(name, _, version): (&'a str, &str, &str)| {
         let steps = fixes.get(name)?.iter().filter(|(step, _)| lacks_step(version, **step));
         Some((name, steps.filter_map(|(_, since)| *since).min()?))
     };
-    inventory_versions(part).filter_map(lacks).collect()
+    parse_inventory(part).filter_map(lacks).collect()
 }
 
 /// A machine may skip a kernel, so what counts is the release that runs. `packages` have the fix.

@@ -13,7 +13,7 @@ use lockkeeper_core::packages::{deb_version::compare_deb_versions, version::Name
 use lockkeeper_releases::package_index::IndexEntry;
 
 use crate::{
-    followers::{Follower, System, parse_inventory},
+    followers::{Follower, System, plain_packages},
     relations::{Relation, parse_relations},
 };
 
@@ -35,7 +35,7 @@ pub fn installed_packages<'a>(followers: &'a [Follower<'_>]) -> BTreeMap<System,
     }
     let wanted_for = |(system, parts): (&'a System, BTreeSet<&'a str>)| {
         let mut wanted = Wanted::new();
-        for (name, arch, version) in parts.into_iter().flat_map(parse_inventory) {
+        for (name, arch, version) in parts.into_iter().flat_map(plain_packages) {
             let lowest = wanted.entry(package_key(name, arch, &system.arch)).or_default();
             if lowest.is_none_or(|lowest| compare_deb_versions(version, lowest).is_lt()) {
                 *lowest = Some(version);

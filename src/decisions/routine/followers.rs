@@ -7,7 +7,7 @@ use lockkeeper_core::{
     packages::kept_back::KeepBackCode,
 };
 use lockkeeper_fleet::{
-    documents::{DocumentId, Documents},
+    documents::{DocumentId, Documents, parse_inventory},
     overview::{Fleet, FleetMachine},
     pending::AvailableUpdate,
     record::NodeUpdateStatus,
@@ -88,16 +88,13 @@ pub struct Follower<'a> {
 impl<'a> Follower<'a> {
     /// Returns the name, the architecture and the version of each installed package.
     pub fn packages(&self) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
-        self.inventory.iter().flat_map(|part| parse_inventory(part))
+        self.inventory.iter().flat_map(|part| plain_packages(part))
     }
 }
 
-pub(crate) fn parse_inventory(part: &str) -> impl Iterator<Item = (&str, &str, &str)> {
-    part.lines().filter_map(|line| {
-        let (package, version) = line.split_once(' ')?;
-        let (name, arch) = package.split_once(':')?;
-        (is_plain_name(name) && is_plain_name(arch)).then_some((name, arch, version))
-    })
+/// Returns the packages of an inventory part that have plain names.
+pub(crate) fn plain_packages(part: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+    parse_inventory(part).filter(|(name, arch, _)| is_plain_name(name) && is_plain_name(arch))
 }
 
 fn following<'a>(
