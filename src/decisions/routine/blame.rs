@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
+    change::RELEASE_NAME,
     packages::{deb_version::compare_deb_versions, version::NamedVersion},
     quarantine::{Quarantine, QuarantineEntry},
     text::abbreviated_list,
@@ -20,8 +21,7 @@ use crate::{
 
 /// For this long, releases keep a version that the machine on which it has failed is going to try again.
 const LONGEST_RETRY: SignedDuration = SignedDuration::from_hours(3 * 24);
-/// The name under which the quarantine has a whole release.
-const RELEASE: &str = "release";
+
 const LATER: &str = "tried later, as one of the suspects";
 
 type Supplies<'a> = BTreeMap<System, Supply<'a>>;
@@ -124,7 +124,7 @@ impl Blame {
     ) {
         let (by, lift) = (&entry.by, format!("`{}` lifts that", entry.lift_command()));
         for named in entry.versions.iter().map(|version| &version.named) {
-            let release = named.version.parse().ok().filter(|_| named.name == RELEASE);
+            let release = named.version.parse().ok().filter(|_| named.name == RELEASE_NAME);
             let Some(release) = release.filter(|release| catalog.releases.contains_key(release))
             else {
                 self.left_out.insert(named.clone(), format!("it is quarantined by {by}; {lift}"));
@@ -271,7 +271,7 @@ impl Blame {
 /// Returns a whole release as the quarantine names it.
 #[must_use]
 pub fn release_in_quarantine(release: &Version) -> NamedVersion {
-    NamedVersion::new(RELEASE, &release.to_string())
+    NamedVersion::new(RELEASE_NAME, &release.to_string())
 }
 
 impl Search {

@@ -20,6 +20,8 @@ mod stored;
 
 /// The [`Change::name`] of all packages, and of a system image.
 pub const SYSTEM: &str = "packages";
+/// The name under which the quarantine has a whole release.
+pub const RELEASE_NAME: &str = "release";
 
 /// Versions that are installed together, and go back together.
 ///
@@ -204,7 +206,7 @@ impl Change {
     }
 
     pub(crate) fn release_version(&self) -> Option<NamedVersion> {
-        self.release.as_ref().map(|version| NamedVersion::new("release", version))
+        self.release.as_ref().map(|version| NamedVersion::new(RELEASE_NAME, version))
     }
 
     /// Returns the versions that the change puts into service. Packages are named as binary packages,
