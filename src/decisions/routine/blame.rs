@@ -16,7 +16,7 @@ use crate::{
     catalog::{Catalog, Sets, additions},
     compose::{LeftOut, Supply},
     followers::{Follower, System},
-    state::{RoutineState, Withdrawal},
+    state::{Barred, RoutineState, Withdrawal},
 };
 
 /// For this long, releases keep a version that the machine on which it has failed is going to try again.
@@ -148,16 +148,21 @@ impl Blame {
     }
 
     fn note_barred(&mut self, quarantine: &Quarantine, state: &mut RoutineState) {
-        let has_ended = |(named, id): &(NamedVersion, String)| {
-            !quarantine.was_lifted(id) && quarantine.keep_back_reason(named).is_none()
+        let is_lifted = |Barred { version, entry, since }: &Barred| {
+            let mut later = quarantine.lifted.iter().filter(|lift| lift.at >= *since);
+            quarantine.was_lifted(entry) || later.any(|lift| lift.names(version))
         };
-        state.barred.retain(has_ended);
-        let why = "an administrator had quarantined it; to release it, quarantine it again, and \
-                   lift that after the timer's next run";
-        self.left_out.extend(state.barred.iter().map(|(named, _)| (named.clone(), why.to_owned())));
+        let has_ended = |barred: &Barred| quarantine.keep_back_reason(&barred.version).is_none();
+        state.barred.retain(|barred| has_ended(barred) && !is_lifted(barred));
+        let why = "an administrator had quarantined it; to release it, quarantine it again and \
+                   lift that";
+        self.left_out.extend(state.barred.iter().map(|one| (one.version.clone(), why.to_owned())));
         for entry in quarantine.entries.iter().filter(|entry| entry.node.is_none()) {
-            let versions = entry.versions.iter().map(|version| version.named.clone());
-            state.barred.extend(versions.map(|named| (named, entry.id.clone())));
+            state.barred.extend(entry.versions.iter().map(|version| Barred {
+                version: version.named.clone(),
+                entry: entry.id.clone(),
+                since: entry.since,
+            }));
         }
     }
 

@@ -20,9 +20,9 @@ pub struct RoutineState {
     pub failed: BTreeMap<Version, String>,
     /// The releases that a person has taken back, without saying which version is bad.
     pub withdrawn: BTreeMap<Version, Withdrawal>,
-    /// The versions that an administrator has quarantined, each with the id of its entry. An entry ends when no
-    /// machine is offered its versions, and that must not put them into a release again.
-    pub barred: BTreeSet<(NamedVersion, String)>,
+    /// The versions that an administrator has quarantined. An entry ends when no machine is offered its versions,
+    /// and that must not put them into a release again.
+    pub barred: BTreeSet<Barred>,
     /// The machines that have run a release, by id. Each has since when it has been healthy with that release or
     /// a later one, by the publisher's clock.
     pub witnesses: BTreeMap<Version, BTreeMap<String, Timestamp>>,
@@ -34,6 +34,14 @@ pub struct Withdrawal {
     pub why: String,
     /// The sources that the release has changed. Empty once the quarantine has named one of them.
     pub suspects: BTreeSet<NamedVersion>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Barred {
+    pub version: NamedVersion,
+    /// The id of the quarantine's entry.
+    pub entry: String,
+    pub since: Timestamp,
 }
 
 impl Default for RoutineState {

@@ -435,7 +435,38 @@ fn a_version_returns_only_after_a_lift_and_in_a_new_release() {
 }
 
 #[test]
-fn what_a_person_has_taken_back_does_not_return_until_the_bad_version_is_named() {
+fn a_lift_counts_even_if_the_timer_has_not_seen_its_entry() {
+    let mut world = World::new();
+    world.offer("a=2");
+    let add = |world: &mut World| {
+        let versions = [NamedVersion::new("a", "2")];
+        let entry = QuarantineEntry::new(versions, None, ("root", "doubts"), world.now);
+        world.quarantine.entries.push(entry);
+    };
+    let add_and_lift = |world: &mut World| {
+        add(world);
+        let lift = QuarantineChange::Lift(Lift::new("a", ("root", ""), world.now));
+        world.quarantine = world.quarantine.with_change(&lift).unwrap();
+        world.now += SignedDuration::from_mins(1);
+    };
+    // This lift is older than the entry, which then ends by itself.
+    add_and_lift(&mut world);
+    add(&mut world);
+    world.pass(1);
+    world.quarantine.entries.clear();
+    world.pass(120);
+    assert_eq!(world.updated(0), "");
+
+    let backup = world.state.clone();
+    add_and_lift(&mut world);
+    world.pass(1);
+    world.state = backup;
+    world.pass(120);
+    assert_eq!(world.updated(2), "a=2");
+}
+
+#[test]
+fn versions_that_a_person_has_taken_back_do_not_return_until_the_bad_one_is_named() {
     let (good, bad) = (Version::new(2027, 1, 0), Version::new(2027, 1, 1));
     for is_recall in [true, false] {
         let mut world = World::new();

@@ -89,6 +89,14 @@ pub struct LiftedEntry {
     pub added: Option<(String, Timestamp)>,
 }
 
+impl LiftedEntry {
+    /// Returns whether `version` is among the few that [`list_versions`] has named.
+    #[must_use]
+    pub fn names(&self, version: &NamedVersion) -> bool {
+        self.versions.split(", ").any(|named| named == version.to_string())
+    }
+}
+
 impl Default for Quarantine {
     fn default() -> Self {
         let (entries, lifted, failures) = Default::default();
