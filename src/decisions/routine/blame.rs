@@ -73,11 +73,11 @@ impl Blame {
             if is_retried && now.duration_since(entry.since) < LONGEST_RETRY {
                 blame.note_trial(catalog, entry);
             } else {
-                blame.note_conviction(catalog, (entry, machine), state);
+                blame.note_conviction(catalog, followers, (entry, machine), state);
             }
         }
         blame.note_barred(quarantine, state);
-        note_recalls(catalog, state);
+        note_recalls(catalog, followers, state);
         blame.judge_releases(catalog, state);
         blame.note_rollbacks(catalog, followers, state);
         for (release, withdrawal) in &mut state.withdrawn {
@@ -119,6 +119,7 @@ impl Blame {
     fn note_conviction(
         &mut self,
         catalog: &Catalog<'_>,
+        followers: &[Follower<'_>],
         (entry, machine): (&QuarantineEntry, Option<&Follower<'_>>),
         state: &mut RoutineState,
     ) {
@@ -138,8 +139,9 @@ impl Blame {
             let suspects = machine.and_then(|machine| untried_sources(catalog, &release, machine));
             if let Some(suspects) = suspects {
                 self.searches.extend((!suspects.is_empty()).then_some(Search { why, suspects }));
-            } else if let Some((base, _)) = catalog.releases.range(..&release).next_back() {
-                let changed = catalog.changed_sources(&release, base);
+            } else {
+                let changed =
+                    catalog.changed_sources(&release, catalog.previous(&release), followers);
                 self.left_out.extend(changed.into_iter().map(|named| (named, why.clone())));
             }
             self.blamed.insert(release.clone());
@@ -204,13 +206,10 @@ impl Blame {
                 let has_vouched =
                     state.witnesses.get(release).is_some_and(|all| all.contains_key(follower.id));
                 if follower.taken_back.contains(release) || (has_vouched && older.is_some()) {
-                    let before =
-                        || catalog.releases.range(..release).next_back().map(|(one, _)| one);
-                    let suspects =
-                        older.or_else(before).map(|base| catalog.changed_sources(release, base));
+                    let base = older.or_else(|| catalog.previous(release));
                     state.withdrawn.entry(release.clone()).or_insert(Withdrawal {
                         why: format!("was rolled back on {}", follower.name),
-                        suspects: suspects.unwrap_or_default(),
+                        suspects: catalog.changed_sources(release, base, followers),
                     });
                 }
             }
@@ -308,7 +307,7 @@ impl Search {
     }
 }
 
-fn note_recalls(catalog: &Catalog<'_>, state: &mut RoutineState) {
+fn note_recalls(catalog: &Catalog<'_>, followers: &[Follower<'_>], state: &mut RoutineState) {
     for listing in &catalog.listings {
         for offer in &listing.releases {
             let Some(reason) = &offer.recalled else { continue };
@@ -318,10 +317,10 @@ fn note_recalls(catalog: &Catalog<'_>, state: &mut RoutineState) {
                 .filter(|other| other.version < offer.version && other.recalled.is_none());
             let base =
                 listing.rollback_target(offer).or_else(|| older.max_by_key(|other| &other.version));
-            let suspects = base.map(|base| catalog.changed_sources(&offer.version, &base.version));
+            let base = base.map(|base| &base.version);
             let withdrawal = Withdrawal {
                 why: format!("was recalled ({reason})"),
-                suspects: suspects.unwrap_or_default(),
+                suspects: catalog.changed_sources(&offer.version, base, followers),
             };
             // Of several channels, the one that goes back furthest counts, until the quarantine knows better.
             let known =

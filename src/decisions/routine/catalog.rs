@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper_core::packages::version::NamedVersion;
+use lockkeeper_core::packages::{deb_version::compare_deb_versions, version::NamedVersion};
 use lockkeeper_releases::{listing::ChannelListing, package_index::IndexEntry};
 use semver::Version;
 
-use crate::followers::System;
+use crate::{
+    compose::{installed_packages, package_key},
+    followers::{Follower, System},
+};
 
 /// The packages of one release, for each system.
 pub type Sets<'a> = BTreeMap<System, Vec<IndexEntry<'a>>>;
@@ -33,30 +36,37 @@ impl<'a> Catalog<'a> {
         self.releases.get(release).into_iter().flat_map(BTreeMap::values).flatten()
     }
 
-    /// Returns the packages that `release` has in another version than `base`.
-    fn changes(&self, release: &Version, base: &Version) -> Vec<&IndexEntry<'a>> {
-        let mut changed = Vec::new();
+    /// Returns the sources that `release` has in another version than `base`. Without one, they are those that it
+    /// would upgrade on any of `followers`.
+    pub(crate) fn changed_sources(
+        &self,
+        release: &Version,
+        base: Option<&Version>,
+        followers: &[Follower<'_>],
+    ) -> BTreeSet<NamedVersion> {
+        let installed = installed_packages(if base.is_none() { followers } else { &[] });
+        let mut changed = BTreeSet::new();
         for (system, set) in self.releases.get(release).into_iter().flatten() {
-            let old = self.releases.get(base).and_then(|sets| sets.get(system));
+            let old = base.and_then(|base| self.releases.get(base)?.get(system));
             let old: BTreeMap<_, _> = old
                 .into_iter()
                 .flatten()
                 .map(|entry| ((entry.name, entry.arch), entry.version))
                 .collect();
             let differs = |entry: &&IndexEntry<'_>| {
+                let key = package_key(entry.name, entry.arch, &system.arch);
+                let lowest = installed.get(system).and_then(|all| *all.get(&key)?);
                 old.get(&(entry.name, entry.arch)).is_some_and(|old| *old != entry.version)
+                    || lowest.is_some_and(|old| compare_deb_versions(entry.version, old).is_gt())
             };
-            changed.extend(set.iter().filter(differs));
+            changed.extend(set.iter().filter(differs).map(IndexEntry::source));
         }
         changed
     }
 
-    pub(crate) fn changed_sources(
-        &self,
-        release: &Version,
-        base: &Version,
-    ) -> BTreeSet<NamedVersion> {
-        self.changes(release, base).into_iter().map(IndexEntry::source).collect()
+    /// Returns the release before `release`.
+    pub(crate) fn previous(&self, release: &Version) -> Option<&Version> {
+        self.releases.range(..release).next_back().map(|(version, _)| version)
     }
 
     /// Returns `YEAR.MONTH.0`, or the next version after the highest one, whichever is higher.

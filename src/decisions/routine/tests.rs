@@ -113,6 +113,13 @@ struct World {
 impl World {
     /// Returns three machines that run a release with version 1 of the packages a to h.
     fn new() -> Self {
+        let mut world = Self::without_releases();
+        world.pass(100);
+        assert_eq!(world.machines[2].release, Some(Version::new(2027, 1, 0)));
+        world
+    }
+
+    fn without_releases() -> Self {
         let installed: BTreeMap<_, _> =
             ('a'..='h').map(|name| (name.to_string(), "1".to_owned())).collect();
         let machine = |channel| Machine {
@@ -122,7 +129,7 @@ impl World {
             health: Health::Good,
             is_open: true,
         };
-        let mut world = Self {
+        Self {
             now: "2027-01-01T00:00:00Z".parse().unwrap(),
             archive: installed.clone(),
             broken: Vec::new(),
@@ -133,10 +140,7 @@ impl World {
             releases: BTreeMap::new(),
             state: RoutineState::default(),
             waits: Vec::new(),
-        };
-        world.pass(100);
-        assert_eq!(world.machines[2].release, Some(Version::new(2027, 1, 0)));
-        world
+        }
     }
 
     fn offer(&mut self, versions: &str) {
@@ -493,6 +497,18 @@ fn versions_that_a_person_has_taken_back_do_not_return_until_the_bad_one_is_name
         world.pass(100);
         assert_eq!(world.updated(2), "a=2 c=8");
     }
+}
+
+#[test]
+fn the_recall_of_the_first_release_leaves_out_what_the_other_machines_lack() {
+    let mut world = World::without_releases();
+    world.offer("a=2 b=2");
+    world.pass(10);
+    world.listings[0].recall_release(&Version::new(2027, 1, 0), "slow", None, world.now).unwrap();
+    world.offer("c=2");
+    world.pass(120);
+    assert_eq!(world.updated(2), "c=2");
+    world.assert_says("problem: left out: a 2, b 2: 2027.1.0 was recalled");
 }
 
 #[test]

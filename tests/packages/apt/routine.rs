@@ -242,6 +242,10 @@ async fn a_recall_takes_the_later_releases_with_its_versions_along() {
     fixture.update().await;
     assert_eq!(fixture.installed_versions(), ["1.1", "1.1"]);
 
+    // The first release has no earlier one, and the second still has its beta 1.0.
+    let said = rebootctl(&fixture, &["recall", &releases[0], "--reason", "slow", "--dry-run"]);
+    assert!(said.contains(&format!("{} would be recalled from stable too", releases[1])), "{said}");
+
     rebootctl(&fixture, &["recall", &releases[1], "--reason", "slow"]);
     let said = rebootctl(
         &fixture,

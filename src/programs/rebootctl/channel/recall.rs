@@ -103,13 +103,13 @@ fn find_heirs(
     let offers = || listings.iter().flat_map(|listing| &listing.releases);
     let good = offers().filter(|offer| offer.recalled.is_none()).map(|offer| &offer.version);
     let earlier = args.back_to.as_ref().or_else(|| good.filter(|one| **one < args.release).max());
-    let Some(earlier) = earlier else { return Ok(Vec::new()) };
+
     let files = |version| {
         Ok::<_, CliError>(
             publisher.find_release(version)?.map(|one| package_files(&one)).unwrap_or_default(),
         )
     };
-    let brought = &files(&args.release)? - &files(earlier)?;
+    let brought = &files(&args.release)? - &earlier.map(files).transpose()?.unwrap_or_default();
     let is_judged = state.failed.contains_key(&args.release);
     let mut heirs = Vec::new();
     // A recall can be repeated, to add `--back-to`.
