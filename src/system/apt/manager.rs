@@ -268,7 +268,7 @@ impl PackageManager for Apt<'_> {
         async move {
             let kernel = super::kernel::newer_kernel_reboot_evidence(self.layout).await;
             combine_evidence([
-                reboot_flag::reboot_flag_evidence(self.layout),
+                reboot_flag::reboot_flag_evidence(self.layout).await,
                 kernel,
                 microcode::microcode_reboot_evidence(self.layout),
             ])

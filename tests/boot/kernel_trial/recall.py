@@ -33,7 +33,7 @@ def recalled_kernel(guest: Guest) -> None:
 
 
 def recalled_before_its_reboot(guest: Guest) -> None:
-    """A kernel whose trial is armed for the next boot is removed at once, and never starts."""
+    """A kernel whose trial is armed for the next boot is removed at once, never starts, and leaves no reboot pending."""
     deferred.configure(guest, 'reboot.when = "manual"')
     follow_channel(guest)
     update = steps.wait_for_cycle_end(guest)
@@ -72,7 +72,7 @@ def check_gone_back(guest: Guest, update: dict[str, Any]) -> None:
     verdicts = steps.explain(guest)
     guest.say(guest.run("rebootctl explain"))
     assert verdicts["release"] == "release 1.0.0 of stable runs here", verdicts
-    assert not {"kernel-failed", "kernel-pinned", "release-recalled"} & verdicts.keys(), verdicts
+    assert not {"kernel-failed", "kernel-pinned", "reboot-pending", "release-recalled"} & verdicts.keys(), verdicts
 
 
 def admin(guest: Guest, arguments: str) -> str:

@@ -1,7 +1,7 @@
 //! Tests how the executor detects that a reboot is needed, and the version ordering and paths that
 //! this relies on.
 
-use std::{cmp::Ordering, path::Path, process::Command};
+use std::{cmp::Ordering, fs, path::Path, process::Command, time::Duration};
 
 use lockkeeper_core::{
     health::Evidence,
@@ -59,6 +59,50 @@ async fn the_reboot_flag_or_a_newer_kernel_requires_a_reboot_but_a_plain_update_
     system.write("run/reboot-required.pkgs", "libc6\ndbus\nlibc6\n");
     let reasons = ["dbus asks for a reboot", "libc6 asks for a reboot"].map(str::to_owned).to_vec();
     assert_eq!(reboot_evidence(&system.layout).await, Evidence::Yes { reasons });
+}
+
+#[tokio::test]
+async fn a_removed_kernel_asks_for_no_reboot_and_all_other_requests_stay() {
+    let (removed, installed) = ("linux-image-1.0.0-1-lab", "linux-image-1.0.0-2-lab");
+    let archive = Archive::with(&[removed, installed].map(|name| Package::new(name, "1")));
+    let system = System::with(&archive, &[removed, installed]);
+    system.apt(&["remove", removed]);
+    system.write("run/systemd/container", "systemd-nspawn");
+    system.write("boot/vmlinuz-1.0.0-3-lab", "built here, without a package");
+    let running = format!("linux-image-{}", rustix::system::uname().release().to_str().unwrap());
+    let asks = |names: &[&str]| Evidence::Yes {
+        reasons: names.iter().map(|name| format!("{name} asks for a reboot")).collect(),
+    };
+    let run = system.root().join("run");
+    let request = |names: &[&str]| {
+        for file in ["reboot-required", "reboot-required.pkgs"] {
+            let _ = fs::remove_file(run.join(file));
+        }
+        system.write("run/reboot-required", "");
+        system.write("run/reboot-required.pkgs", &names.join("\n"));
+    };
+    for (names, expected) in [
+        (&[removed][..], Evidence::No),
+        (&[removed, "linux-base"], Evidence::No),
+        (&["linux-base"], asks(&["linux-base"])),
+        (&[removed, "linux-base", installed], asks(&["linux-base", installed])),
+        (&[removed, "linux-base", "unknown"], asks(&["unknown"])),
+        (&["linux-image-1.0.0-3-lab"], asks(&["linux-image-1.0.0-3-lab"])),
+        (&[&running], asks(&[&running])),
+    ] {
+        request(names);
+        assert_eq!(reboot_evidence(&system.layout).await, expected, "{names:?}");
+    }
+
+    // Somebody has touched the flag without giving a name, before or after the kernel came.
+    let minute = Duration::from_secs(60);
+    let now = fs::metadata(run.join("reboot-required")).unwrap().modified().unwrap();
+    for touched in [now - minute, now + minute] {
+        request(&[removed]);
+        fs::File::open(run.join("reboot-required")).unwrap().set_modified(touched).unwrap();
+        let reasons = vec!["/run/reboot-required is there".to_owned()];
+        assert_eq!(reboot_evidence(&system.layout).await, Evidence::Yes { reasons });
+    }
 }
 
 #[test]
