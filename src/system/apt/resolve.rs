@@ -18,15 +18,15 @@ use lockkeeper_packages::{ResolvedUpdates, SelectionCriteria};
 use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 
 use super::{
-    AptError, batches, broken_sources,
+    AptError, batches, broken_sources, duplicate_versions,
     kept_back::reasons,
     named,
     releases::PolicyTable,
     removals,
-    search::{UpgradeSearch, find_download},
+    search::UpgradeSearch,
     simulation::{SimulatedInstall, Simulation},
     source_packages::SourcePackages,
-    uris::{self, PackageDownload},
+    uris::{PackageDownload, find_download},
 };
 use crate::{going_back, kernel_modules, releases, unused};
 
@@ -117,7 +117,7 @@ async fn resolve_under_rules(
             Err(error) => tracing::warn!("unused packages stay: {}", format_error_chain(&error)),
         }
     }
-    let plan = plan_from_simulation(layout, &proposal).await?;
+    let plan = plan_from_simulation(layout, rules, &proposal).await?;
     let too_young = search.refused.iter().filter_map(|((name, arch, version), why)| {
         YoungVersion::from_rejection(name, arch, version, &why.code)
     });
@@ -144,13 +144,14 @@ async fn resolve_under_rules(
 
 async fn plan_from_simulation(
     layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     simulation: &Simulation,
 ) -> Result<Option<Plan>, AptError> {
     let installs = &simulation.installs;
     if installs.is_empty() {
         return Ok(None);
     }
-    let files = uris::query_downloads(layout, installs.iter().map(SimulatedInstall::spec)).await?;
+    let files = duplicate_versions::choose_debs(layout, rules, &Vec::from_iter(installs)).await?;
     let sources = SourcePackages::query(layout, installs).await?;
     let packages = installs.iter().map(|install| {
         let source = Some(sources.source_of(install));
@@ -185,7 +186,7 @@ fn to_package_change(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation;
+    use crate::{simulation, uris};
 
     #[test]
     fn recorded_output_for_a_cpu_variant_gives_a_change_and_a_reinstall() {

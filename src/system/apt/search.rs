@@ -18,14 +18,14 @@ use lockkeeper_selection::{
 };
 
 use super::{
-    AptError, apt_get, cpu_variants, duplicate_versions,
+    AptError, apt_get, duplicate_versions,
     hidden::{self, ResolverConstraints},
     releases::{self, PolicyTable},
     removals,
     simulation::{self, SimulatedInstall, Simulation},
     source_packages::SourcePackages,
     sources,
-    uris::{self, PackageDownload},
+    uris::{self, find_download},
 };
 use crate::{
     installed,
@@ -403,8 +403,7 @@ async fn reject_channel_digest_mismatches(
     if rules.release.is_none() || accepted.is_empty() {
         return Ok(Vec::new());
     }
-    let files =
-        uris::query_downloads(layout, accepted.iter().map(|install| install.spec())).await?;
+    let files = duplicate_versions::choose_debs(layout, rules, &accepted).await?;
     let objection = |install: &&SimulatedInstall| {
         let sha256 = find_download(install, &files).and_then(|file| file.sha256.as_deref());
         let package = format!("{}:{}", install.name, install.arch);
@@ -435,7 +434,8 @@ async fn reject_by_download_source(
     if !refused.is_empty() {
         let names = refused.iter().map(|(install, _)| install.spec());
         let allowed_files =
-            duplicate_versions::query_debs_in_allowed_repos(layout, rules, names).await?;
+            duplicate_versions::query_debs_in(layout, |one| rules.allows_archive(one), names)
+                .await?;
         let sha256 =
             |install: &SimulatedInstall, files| find_download(install, files)?.sha256.as_ref();
         refused.retain(|(install, _)| {
@@ -490,15 +490,4 @@ pub(super) async fn simulate_apt_get(
         return Err(AptError::Failed { operation: RESOLVE_ERROR_CONTEXT, message });
     }
     Ok(found)
-}
-
-pub(super) fn find_download<'a>(
-    install: &SimulatedInstall,
-    files: &'a [PackageDownload],
-) -> Option<&'a PackageDownload> {
-    let same = files.iter().filter(|file| file.name == install.name && file.version == install.to);
-    cpu_variants::select_package_file_for_arch(
-        same.map(|file| (file.arch.as_str(), file)),
-        &install.arch,
-    )
 }

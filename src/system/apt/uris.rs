@@ -4,7 +4,7 @@ use lockkeeper_core::digest::is_sha256;
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 use lockkeeper_packages::error::parse_each_line;
 
-use super::{AptError, apt_get};
+use super::{AptError, apt_get, cpu_variants, simulation::SimulatedInstall};
 
 /// One .deb file that apt would download.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,17 @@ pub(super) async fn query_downloads_with(
         .args(["-qq", "-o", "Acquire::ForceHash=SHA256", "--print-uris", "download"])
         .args(exact);
     parse_print_uris_output(&apt_get::run_apt(print, "looking up the digests").await?)
+}
+
+pub(super) fn find_download<'a>(
+    install: &SimulatedInstall,
+    files: &'a [PackageDownload],
+) -> Option<&'a PackageDownload> {
+    let same = files.iter().filter(|file| file.name == install.name && file.version == install.to);
+    cpu_variants::select_package_file_for_arch(
+        same.map(|file| (file.arch.as_str(), file)),
+        &install.arch,
+    )
 }
 
 /// Parses apt's lines of the form `'URI' NAME_VERSION_ARCH.deb SIZE HASH:…`.

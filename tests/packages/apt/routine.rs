@@ -156,6 +156,33 @@ async fn a_recall_goes_back_to_dropped_versions_whose_files_the_channel_has() {
 }
 
 #[tokio::test]
+async fn a_version_that_was_uploaded_twice_is_installed_from_the_file_of_the_release() {
+    let fixture = fixture().await;
+    let upload =
+        |version, text: &str| Package::new("alpha", version).file("build", text.as_bytes());
+    let install_release = async || {
+        let (report, channel) = fixture.check().await;
+        assert_eq!(concern(&channel, "release-incomplete"), "");
+        download(&fixture, &report.plan.unwrap());
+        fixture.update().await.current.unwrap().to_string()
+    };
+    replace_in_archive(&fixture, &[upload("1.1", "first")]);
+    rebootctl(&fixture, &["run"]);
+    // apt merges two files of one size into one version, and keeps others apart.
+    replace_in_archive(&fixture, &[upload("1.1", "other")]);
+    let good = install_release().await;
+    assert_eq!(fixture.node.read("build"), "first");
+
+    replace_in_archive(&fixture, &[upload("1.1", &"long".repeat(9000)), upload("1.2", "bad")]);
+    rebootctl(&fixture, &["run"]);
+    let bad = install_release().await;
+    let said = rebootctl(&fixture, &["recall", &bad, "--reason", "bad", "--back-to", &good]);
+    assert!(said.contains("1 package is downgraded, from the channel"), "{said}");
+    assert_eq!(install_release().await, good);
+    assert_eq!(fixture.node.read("build"), "first");
+}
+
+#[tokio::test]
 async fn the_release_key_alone_gets_no_package_and_no_image_installed() {
     let mut fixture = fixture().await;
     let fields = fs::read_to_string(fixture.archive.path().join("Release")).unwrap();
@@ -187,6 +214,14 @@ async fn the_release_key_alone_gets_no_package_and_no_image_installed() {
         concern(&channel, "release-incomplete")
             .contains("alpha:all 6.6 (none of this machine's archives has signed it)")
     );
+
+    // The node's archive has signed that version now, but not that file.
+    real.publish(&[Package::new("alpha", "6.6").file("build", b"real")]);
+    let (report, channel) = fixture.check().await;
+    assert_eq!(report.plan, None);
+    assert!(concern(&channel, "release-incomplete").contains("does not match the digest"));
+    real.delete_package("alpha");
+    real.publish(&[Package::new("alpha", "1.0")]);
 
     add_and_keep(&fixture, "9000.0.0", &[("alpha", "6.6")]).await;
     let (report, channel) = fixture.check().await;
