@@ -61,7 +61,7 @@ impl fmt::Debug for CarriedIndexes {
     }
 }
 
-/// What vouches for those packages of a release that the node's archives no longer list.
+/// The signer that vouches for those packages of a release that the node's archives no longer list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum KeptPackages {
     /// The channel keeps none.

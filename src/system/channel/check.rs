@@ -29,7 +29,7 @@ pub struct ChannelCheckResult {
     pub direction: ReleaseDirection,
     /// The releases whose changes the node has to undo.
     pub undone: Option<UndoneReleases>,
-    /// What vouches for the release's packages for this node, if the channel keeps them.
+    /// The signer that vouches for the release's packages for this node, if the channel keeps them.
     pub kept: KeptPackages,
     /// The installed release and the reason, if it was recalled.
     pub recalled: Option<(Version, String)>,

@@ -142,7 +142,7 @@ async fn a_later_release_that_was_planned_before_the_recall_is_planned_again() {
 }
 
 #[tokio::test]
-async fn what_cannot_go_back_is_reported_until_it_has_changed() {
+async fn a_package_that_cannot_go_back_is_reported_until_it_has_changed() {
     let fixture = node_with_recalled_release().await;
     fixture.archive.delete_package("beta");
     fixture.archive.publish(&[Package::new("beta", "1.4")]);
