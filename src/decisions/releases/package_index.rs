@@ -46,7 +46,7 @@ pub struct IndexEntry<'a> {
 
 /// Returns the value of a stanza's field, with its continuation lines.
 #[must_use]
-pub fn folded_field<'a>(mut stanza: &'a str, name: &str) -> Option<&'a str> {
+pub fn stanza_field<'a>(mut stanza: &'a str, name: &str) -> Option<&'a str> {
     while !stanza.is_empty() {
         let mut ends = stanza.match_indices('\n').map(|(at, _)| at + 1);
         let end = ends.find(|end| !stanza[*end..].starts_with([' ', '\t']));
@@ -65,7 +65,7 @@ pub fn folded_field<'a>(mut stanza: &'a str, name: &str) -> Option<&'a str> {
 /// Returns the entries of an index that have a name, an architecture and a version.
 pub fn parse_index(text: &str) -> impl Iterator<Item = IndexEntry<'_>> {
     text.split("\n\n").filter_map(|stanza| {
-        let field = |name| folded_field(stanza, name);
+        let field = |name| stanza_field(stanza, name);
         let (name, arch, version) = (field("Package")?, field("Architecture")?, field("Version")?);
         Some(IndexEntry { name, arch, version, is_security: false, stanza })
     })
@@ -86,7 +86,7 @@ pub fn kept_file_fields(ReleasePackage { sha256, size, .. }: &ReleasePackage) ->
 impl<'a> IndexEntry<'a> {
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&'a str> {
-        folded_field(self.stanza, name)
+        stanza_field(self.stanza, name)
     }
 
     #[must_use]

@@ -13,7 +13,7 @@ use lockkeeper_host::{
 };
 use lockkeeper_packages::durable;
 use lockkeeper_releases::{
-    package_index::folded_field,
+    package_index::stanza_field,
     signed_index::{SIGNATURE_FILES, SignedIndex},
 };
 
@@ -166,7 +166,7 @@ fn find_signed_index(
     let names =
         [names.0, names.1].into_iter().find(|all| all.iter().all(|name| local(name).exists()))?;
     let release = String::from_utf8_lossy(&fs::read(local(names[0])).ok()?).into_owned();
-    let listed = folded_field(&release, "SHA256")?;
+    let listed = stanza_field(&release, "SHA256")?;
     let (path, sha256) = COMPRESSIONS.iter().find_map(|suffix| {
         let path = format!("{key}{suffix}");
         let line = listed.lines().find(|line| line.split_whitespace().nth(2) == Some(&path))?;

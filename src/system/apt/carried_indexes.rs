@@ -13,7 +13,7 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::durable;
 use lockkeeper_releases::{
     document::is_path_and_url_safe_name,
-    package_index::folded_field,
+    package_index::stanza_field,
     signed_index::{CarriedIndexes, SignedIndex},
 };
 use sha2::{Digest, Sha256};
@@ -78,10 +78,10 @@ fn is_same_index(source: &IndexTarget, index: &SignedIndex) -> bool {
 
 /// Compares the Release file of one of the machine's sources, if it has been fetched, with a carried one.
 fn is_same_archive(source: &IndexTarget, own: Option<&str>, carried: &str) -> bool {
-    let field = |name: &&str| folded_field(carried, name);
+    let field = |name: &&str| stanza_field(carried, name);
     match own {
         Some(own) => {
-            let is_equal = |name: &&str| folded_field(own, name) == field(name);
+            let is_equal = |name: &&str| stanza_field(own, name) == field(name);
             // Not the suite: Debian's `stable` becomes `oldstable`.
             ["Origin", "Label", "Codename"].iter().all(is_equal)
         }

@@ -1,13 +1,6 @@
 //! Parses Debian control data: stanzas of `Field: value` lines.
 
-/// Returns the first line of a field's value, or `None` if the stanza has no such field.
-#[must_use]
-pub fn stanza_field<'a>(stanza: &'a str, name: &str) -> Option<&'a str> {
-    stanza.lines().find_map(|line| {
-        let (key, value) = line.split_once(':')?;
-        key.eq_ignore_ascii_case(name).then(|| value.trim())
-    })
-}
+pub use lockkeeper_releases::package_index::stanza_field;
 
 /// Returns the `Package`, `Architecture` and `Version` fields of a stanza, if it has all three.
 #[must_use]

@@ -9,7 +9,7 @@ use std::{
 
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 use lockkeeper_packages::durable;
-use lockkeeper_releases::package_index::folded_field;
+use lockkeeper_releases::package_index::stanza_field;
 
 use super::{AptError, program};
 
@@ -132,7 +132,7 @@ pub(super) fn read_source_option(
     let index = position.saturating_sub(1);
     if Path::new(file).extension().is_some_and(|end| end == "sources") {
         let stanza = deb822_stanzas(&text).into_iter().nth(index).unwrap_or_default();
-        return Ok(folded_field(&stanza, name).map(str::to_owned));
+        return Ok(stanza_field(&stanza, name).map(str::to_owned));
     }
     let line = text.lines().nth(index).unwrap_or_default().trim_start();
     let options = line.trim_start_matches("deb").trim_start().strip_prefix('[');
