@@ -40,9 +40,9 @@ keys! {
         alerts as "alerts_": Option<AlertSettings>;
     }
 
-    /// A Prometheus server that is queried for firing alerts.
+    /// A Prometheus or an Alertmanager that is queried for firing alerts.
     struct AlertSettings {
-        /// The base URL of a Prometheus server. No update begins while [alerts
+        /// The base URL of a Prometheus or an Alertmanager. No update begins while [alerts
         /// fire](blockers.md#alerts), or while the server is unreachable.
         url: String = String::new(), base_url();
         /// Alerts that do not count.

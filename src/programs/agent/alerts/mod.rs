@@ -1,26 +1,26 @@
-//! Queries a Prometheus server (`/api/v1/alerts`) for firing alerts, which block a cycle from
-//! starting.
+//! Queries a Prometheus server (`/api/v1/alerts`) or an Alertmanager for firing alerts, which block
+//! a cycle from starting.
 
 use std::time::Duration;
 
 use lockkeeper_config::settings::AlertSettings;
 use lockkeeper_core::{
     error::format_error_chain,
-    glob::matches_any_glob,
     health::Evidence,
     text::{ControlCharReplacement, sanitized_prefix},
 };
-use lockkeeper_fleet::metrics::PROMETHEUS_ALERT_PREFIX;
-use lockkeeper_http::{self as http, HttpClientOptions};
 use serde::Deserialize;
 
-const PROMETHEUS_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_ALERTS_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
-/// At most this many alerts are listed by name; the rest are only counted.
-const MAX_LISTED_ALERTS: usize = 5;
-/// Length limits for alert labels and error messages. They keep the text that we display, store and
-/// publish short, whatever the server sends.
-const MAX_ALERT_LABEL_CHARS: usize = 100;
+mod alertmanager;
+mod labels;
+mod server;
+
+use labels::{AlertLabels, summarize_alerts};
+
+/// Alertmanager forgets its alerts when it stops. With its default intervals, Prometheus sends each
+/// one again within two minutes.
+const ALERTMANAGER_WARM_UP: Duration = Duration::from_secs(150);
+/// Keeps the text that we display, store and publish short, whatever the server sends.
 const MAX_ALERTS_ERROR_CHARS: usize = 200;
 
 #[derive(Deserialize)]
@@ -43,14 +43,6 @@ struct Alert {
     state: String,
 }
 
-#[derive(Default, Deserialize)]
-struct AlertLabels {
-    #[serde(default)]
-    alertname: String,
-    #[serde(default)]
-    instance: String,
-}
-
 /// Why a Prometheus response contains no usable list of alerts.
 #[derive(Debug, thiserror::Error)]
 pub enum AlertsResponseError {
@@ -65,10 +57,16 @@ pub enum AlertsResponseError {
 /// Checks whether any alert is firing that is not on the ignore list. Returns *unknown* if the
 /// server does not respond.
 pub async fn check_firing_alerts(alerts: &AlertSettings) -> Evidence {
-    let evidence = fetch_alerts(alerts).await.and_then(|text| {
-        evaluate_alerts_response(&text, &alerts.ignore).map_err(|error| error.to_string())
-    });
-    evidence.unwrap_or_else(|why| Evidence::Unknown {
+    check_firing_alerts_with_warm_up(alerts, ALERTMANAGER_WARM_UP).await
+}
+
+/// Like [`check_firing_alerts`]. An Alertmanager without alerts counts as *unknown* until it has run
+/// for `warm_up`.
+pub async fn check_firing_alerts_with_warm_up(
+    alerts: &AlertSettings,
+    warm_up: Duration,
+) -> Evidence {
+    Box::pin(query_alerts(alerts, warm_up)).await.unwrap_or_else(|why| Evidence::Unknown {
         why: format!(
             "{}: {}",
             alerts.url,
@@ -77,29 +75,24 @@ pub async fn check_firing_alerts(alerts: &AlertSettings) -> Evidence {
     })
 }
 
-async fn fetch_alerts(alerts: &AlertSettings) -> Result<Vec<u8>, String> {
-    let peer = HttpClientOptions {
-        ca_file: alerts.ca_file.as_deref(),
-        identity: None,
-        timeout: PROMETHEUS_REQUEST_TIMEOUT,
+async fn query_alerts(alerts: &AlertSettings, warm_up: Duration) -> Result<Evidence, String> {
+    let response = server::get(alerts, "v1/alerts").await?;
+    let body = response.body.as_slice();
+    let evidence = match response.check_status() {
+        Err(why) if !is_prometheus_api_error(body) => Err(why),
+        _ => evaluate_alerts_response(body, &alerts.ignore).map_err(|error| error.to_string()),
     };
-    let url = format!("{}/api/v1/alerts", alerts.url.trim_end_matches('/'));
-    let mut request =
-        http::build_single_server_client(&peer).map_err(|error| error.to_string())?.get(url);
-    if let Some(path) = &alerts.token_file {
-        request = request
-            .bearer_auth(http::read_newest_bearer_token(path).map_err(|error| error.to_string())?);
+    // Depending on its version, an Alertmanager has another document at that path, or none.
+    if evidence.is_err()
+        && let Some(uptime) = alertmanager::read_uptime(alerts).await
+    {
+        let firing = alertmanager::check_alerts(alerts).await?;
+        if firing == Evidence::No && uptime? < warm_up {
+            return Err("Alertmanager has just started, and may not have all alerts yet".to_owned());
+        }
+        return Ok(firing);
     }
-    let response = request.send().await.map_err(|error| http::describe_request_error(&error))?;
-    let status = response.status();
-    let body = http::read_size_limited_body(response, MAX_ALERTS_RESPONSE_BYTES)
-        .await
-        .map_err(|error| error.to_string())?;
-    if status.is_success() || is_prometheus_api_error(&body) {
-        Ok(body)
-    } else {
-        Err(format!("the server responded with {status}"))
-    }
+    evidence
 }
 
 /// Returns whether `body` is a Prometheus API error document, which explains the failure better
@@ -124,30 +117,11 @@ pub fn evaluate_alerts_response(
     };
     let is_blocking = |alert: &&Alert| {
         // A `pending` alert has not fired yet. Alerts in an unknown state count as firing.
-        // lockkeeper's own alerts report stuck updates, so they must not block updates themselves.
-        !matches!(alert.state.as_str(), "pending" | "inactive")
-            && !alert.labels.alertname.starts_with(PROMETHEUS_ALERT_PREFIX)
-            && !matches_any_glob(ignore, &alert.labels.alertname)
+        !matches!(alert.state.as_str(), "pending" | "inactive") && !alert.labels.is_ignored(ignore)
     };
-    let firing: Vec<&Alert> = data.alerts.iter().filter(is_blocking).collect();
-    let mut reasons: Vec<String> =
-        firing.iter().take(MAX_LISTED_ALERTS).map(|alert| describe_alert(alert)).collect();
-    if firing.len() > MAX_LISTED_ALERTS {
-        reasons.push(format!("{} more alerts", firing.len() - MAX_LISTED_ALERTS));
-    }
-    Ok(if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } })
-}
-
-fn describe_alert(Alert { labels, .. }: &Alert) -> String {
-    let (name, instance) = (
-        sanitized_prefix(&labels.alertname, ControlCharReplacement::Nothing, MAX_ALERT_LABEL_CHARS),
-        sanitized_prefix(&labels.instance, ControlCharReplacement::Nothing, MAX_ALERT_LABEL_CHARS),
-    );
-    if instance.is_empty() {
-        format!("alert {name} is firing")
-    } else {
-        format!("alert {name} is firing ({instance})")
-    }
+    let firing: Vec<&AlertLabels> =
+        data.alerts.iter().filter(is_blocking).map(|alert| &alert.labels).collect();
+    Ok(summarize_alerts(&firing))
 }
 
 #[cfg(test)]
