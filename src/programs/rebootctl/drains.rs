@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::cycle::hook::HookPoint;
+use lockkeeper_core::{cycle::hook::HookPoint, text::sanitize_to_one_line};
 use lockkeeper_doctor::drains::HalfLinkedDrain;
 use lockkeeper_host::{
     command::{CommandOutput, HostCommand, own_executable},
@@ -22,7 +22,9 @@ use crate::error::CliError;
 const POINTS_LINE_PREFIX: &str = "# Hook points:";
 /// A cluster's hook sources this file, and so takes the arguments `detect` and `check`.
 const CLUSTER_LIBRARY: &str = "/share/lockkeeper/cluster.sh";
-const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Any other hook that takes the argument `check` has this line.
+const CHECK_LINE: &str = "\n# Hook command: check\n";
+const HOOK_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The administrator's hooks, relative to the root directory.
 const ADMIN_HOOKS_DIR: &str = "etc/lockkeeper/hooks.d";
 /// A shipped hook keeps a file with its name here from its drain to its undrain (`hook.sh`).
@@ -39,14 +41,16 @@ pub(crate) struct ShippedDrain<'a> {
     /// The hook's points, in the order in which a cycle reaches them.
     points: Vec<HookPoint>,
     is_for_cluster: bool,
+    has_check: bool,
 }
 
 /// Returns the names of the hooks that are not enabled, although this machine is in their cluster.
 pub(crate) async fn find_missing_cluster_hooks(root: &Path) -> Vec<String> {
     let mut missing = Vec::new();
     for hook in ShippedDrain::list(root) {
-        if hook.points.iter().all(|point| hook.links_at(*point).is_empty())
-            && hook.ask_cluster("detect").await.is_some_and(|answer| answer.status.success())
+        if hook.is_for_cluster
+            && hook.points.iter().all(|point| hook.links_at(*point).is_empty())
+            && hook.ask("detect").await.is_some_and(|answer| answer.status.success())
         {
             missing.push(hook.name);
         }
@@ -62,6 +66,18 @@ pub(crate) fn find_half_linked_drains(root: &Path) -> Vec<HalfLinkedDrain> {
         HalfLinkedDrain { name: drain.name, linked, missing }
     });
     drains.filter(|drain| !drain.linked.is_empty() && !drain.missing.is_empty()).collect()
+}
+
+/// Returns what the enabled hooks have failed to do, where they let the update go on nevertheless.
+pub(crate) fn read_hook_warnings(root: &Path) -> Vec<String> {
+    let is_enabled =
+        |hook: &ShippedDrain<'_>| hook.points.iter().any(|point| !hook.links_at(*point).is_empty());
+    let read = |ShippedDrain { name, target, .. }| {
+        let text = fs::read_to_string(root.join(DRAIN_STATE_DIR).join(format!("{name}.warning")));
+        let text = sanitize_to_one_line(text.ok()?.trim());
+        Some(format!("the hook {name} {text}; run: {} check", target.display()))
+    };
+    ShippedDrain::list(root).into_iter().filter(is_enabled).filter_map(read).collect()
 }
 
 impl<'a> ShippedDrain<'a> {
@@ -95,16 +111,17 @@ impl<'a> ShippedDrain<'a> {
                 program,
                 points,
                 is_for_cluster,
+                has_check: is_for_cluster || text.contains(CHECK_LINE),
             })
         };
         scripts::find_scripts(root, &[dir]).into_iter().filter_map(read).collect()
     }
 
-    /// Runs a cluster's hook with `question` as its argument. Returns `None` for any other hook, and if
+    /// Runs the hook with `question` as its argument. Returns `None` for a hook that takes none, and if
     /// the root is not that of the running system.
-    pub(crate) async fn ask_cluster(&self, question: &str) -> Option<CommandOutput> {
-        let program = self.program.to_str().filter(|_| self.is_for_cluster && self.root == "/")?;
-        let command = HostCommand::new(program).arg(question).with_timeout(CLUSTER_QUERY_TIMEOUT);
+    pub(crate) async fn ask(&self, question: &str) -> Option<CommandOutput> {
+        let program = self.program.to_str().filter(|_| self.has_check && self.root == "/")?;
+        let command = HostCommand::new(program).arg(question).with_timeout(HOOK_QUERY_TIMEOUT);
         command.run_unchecked().await.ok()
     }
 

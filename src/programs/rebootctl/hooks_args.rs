@@ -20,7 +20,8 @@ pub struct HooksArgs {
 pub enum HooksAction {
     /// Link a shipped drain at all its hook points.
     Enable {
-        /// The hook: docker-swarm, ecs, galera, haproxy, kubectl, patroni, rabbitmq, redis-sentinel or stop-containers.
+        /// The hook: alertmanager, docker-swarm, ecs, galera, haproxy, kubectl, patroni, rabbitmq,
+        /// redis-sentinel or stop-containers.
         name: String,
     },
     /// Remove all links to a shipped drain.

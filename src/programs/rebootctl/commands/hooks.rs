@@ -13,7 +13,7 @@ use lockkeeper_systemd::scripts::{self, ScriptEntry};
 use serde::Serialize;
 
 use crate::{
-    drains::{ShippedDrain, find_half_linked_drains},
+    drains::{ShippedDrain, find_half_linked_drains, read_hook_warnings},
     error::CliError,
     hooks_args::{HooksAction, HooksArgs},
     output::{OutputFormat, print_json, print_text},
@@ -42,6 +42,7 @@ struct HookListJson {
     schema: u32,
     hooks: Vec<HookListEntry>,
     half_linked: Vec<HalfLinkedDrain>,
+    warnings: Vec<String>,
 }
 
 pub async fn run_hooks_command(args: &HooksArgs) -> Result<u8, CliError> {
@@ -52,8 +53,8 @@ pub async fn run_hooks_command(args: &HooksArgs) -> Result<u8, CliError> {
         Some(HooksAction::Enable { name }) => {
             let hook = ShippedDrain::find(root, name)?;
             let points = hook.enable()?;
-            // The check also makes the hook remember the cluster's members.
-            if let Some(answer) = hook.ask_cluster("check").await {
+            // The check also makes a cluster's hook remember the members.
+            if let Some(answer) = hook.ask("check").await {
                 note = sanitize_to_one_line(answer.error_output().trim()) + "\n";
             }
             (name, points, "linked", "is already enabled")
@@ -75,16 +76,20 @@ fn list_hooks(output: OutputFormat, root: &Path) -> Result<u8, CliError> {
     let settings = config::load_config(root)?.settings;
     let hooks = find_hooks(root, &settings.hooks);
     let half_linked = find_half_linked_drains(root);
+    let warnings = read_hook_warnings(root);
     let findings: Vec<DoctorFinding> = half_linked.iter().map(HalfLinkedDrain::diagnose).collect();
     let code = u8::from(has_trouble(&findings) || hooks.iter().any(|hook| hook.problem.is_some()));
     if output.json {
-        print_json(&HookListJson { schema: 1, hooks, half_linked })?;
+        print_json(&HookListJson { schema: 1, hooks, half_linked, warnings })?;
     } else {
         let mut text = format_hooks(&hooks);
         for finding in &findings {
             let is_trouble = finding.severity == FindingSeverity::Trouble;
             let label = if is_trouble { "TROUBLE" } else { "warning" };
             let _ = writeln!(text, "{label}: {}; run: {}", finding.text, finding.commands.concat());
+        }
+        for warning in &warnings {
+            let _ = writeln!(text, "warning: {warning}");
         }
         print_text(&text)?;
     }
