@@ -1,6 +1,8 @@
-//! Tests that start real servers on loopback addresses: etcd, Prometheus, nginx, haproxy and rsync.
+//! Tests that start real servers on loopback addresses: etcd, Prometheus, Alertmanager, nginx,
+//! haproxy and rsync.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod alertmanager;
 mod alerts;
 mod balancer;
 mod channel;
