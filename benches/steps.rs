@@ -75,6 +75,7 @@ async fn run_step(layout: &SystemPathLayout, args: &[&str]) -> Result<String, St
             let packages = PackageSettings { origins: AllowedOrigins::All, ..packages };
             let (follow, choice) = (None, String::new());
             let rules = UpdateSettings {
+                security_limit: std::time::Duration::ZERO,
                 defers_reboots: false,
                 packages,
                 only: Vec::new(),

@@ -30,6 +30,7 @@ pub async fn check_with_reboots(
         PackageSettings { origins: AllowedOrigins::All, ..Settings::default().packages };
     change(&mut packages);
     let rules = UpdateSettings {
+        security_limit: std::time::Duration::ZERO,
         defers_reboots,
         packages,
         only: Vec::new(),

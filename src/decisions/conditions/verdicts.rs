@@ -120,7 +120,7 @@ verdict_codes! {
     /// apt's reason.
     SourceSilent = "source-silent", Gap, "a package source is broken", not(&[UpToDate, Counted]);
     /// This machine has [no source of security fixes](packages.md#a-source-of-security-fixes), so it is
-    /// not known to be patched. The text names what is missing.
+    /// not known to be patched. The text names what is missing, or the mirror that is out of date.
     NoSecuritySource = "no-security-source", Risk, "no source of security fixes",
         not(&[UpToDate, Counted]);
     /// No machine of the group in `canary.follow` reports, so no new version will be verified. The

@@ -32,7 +32,7 @@ pub mod kernel_modules;
 pub mod old_kernels;
 pub mod removal;
 pub mod rules;
-mod security_source;
+pub mod security_source;
 pub mod upgrade;
 
 /// All rules that decide which package versions may be installed.

@@ -1,5 +1,7 @@
-//! Decides whether a machine has an archive from which security fixes come. Without one, a check that finds
+//! Decides whether a machine has a current archive from which security fixes come. Without one, a check that finds
 //! nothing proves nothing.
+
+use std::time::Duration;
 
 use jiff::civil::Date;
 use lockkeeper_core::packages::origin::AptArchiveIdentity;
@@ -8,70 +10,120 @@ use super::{PackageSelectionRules, upgrade::ConfiguredArchive};
 
 /// The pin priority of an installed version that no archive has.
 const INSTALLED_PRIORITY: i32 = 100;
+/// Security archives are published on most working days. This leaves room for holidays, and for a monthly snapshot.
+const MAX_INDEX_AGE_DAYS: u64 = 35;
+/// Only a distribution has this package, and each release of Ubuntu soon updates it.
+pub const MARKER_PACKAGE: &str = "libc6";
+
+/// An index from which apt takes packages.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveIndex {
+    pub archive: ConfiguredArchive,
+    /// The `Date` of its Release file.
+    pub published: Option<Date>,
+    /// Its versions of [`MARKER_PACKAGE`].
+    pub marker_versions: Vec<String>,
+}
+
+impl ArchiveIndex {
+    fn identity(&self) -> &AptArchiveIdentity {
+        &self.archive.release
+    }
+
+    /// A mirror may have an origin and a label of its own.
+    fn has_in_name(&self, word: &str) -> bool {
+        let AptArchiveIdentity { label, suite, codename, .. } = self.identity();
+        [label, suite, codename].iter().any(|name| name.to_lowercase().contains(word))
+    }
+
+    fn is_main_of(&self, release: &str) -> bool {
+        self.identity().codename == release && !self.identity().suite.contains('-')
+    }
+
+    /// Returns whether an administrator may have put the fixes of `release` into it.
+    fn may_be_mirror_of(&self, release: &str) -> bool {
+        let origin = &self.identity().origin;
+        self.is_main_of(release) || !(origin.starts_with("Debian") || origin.starts_with("Ubuntu"))
+    }
+
+    /// Ubuntu never changes a release's main archive, and numbers later updates `ubuntu8.1`, `ubuntu8.2`, ….
+    fn has_merged_pockets(&self) -> bool {
+        let mut revisions =
+            self.marker_versions.iter().filter_map(|version| version.split_once("ubuntu"));
+        revisions.any(|(_, revision)| revision.contains('.'))
+    }
+}
 
 impl PackageSelectionRules {
-    /// Says which source of fixes the `configured` archives lack, if any. `support` is distro-info's table of the
-    /// distribution's releases, or empty. A security archive among the `broken` URLs has a verdict of its own.
+    /// Says which source of fixes the `indexes` lack, or which is out of date. `support` is distro-info's table of
+    /// the distribution's releases, or empty. A security archive among the `broken` URLs has a verdict of its own.
+    /// An administrator who lets fixes wait for a long `security_limit` may keep a snapshot for as long.
     #[must_use]
     pub fn missing_security_source(
         &self,
-        configured: &[ConfiguredArchive],
+        indexes: &[ArchiveIndex],
         broken: &[String],
         support: &str,
-        today: Date,
+        (today, security_limit): (Date, Duration),
     ) -> Option<String> {
-        let archives: Vec<_> = configured.iter().map(|archive| archive.release.clone()).collect();
-        let allowed: Vec<_> =
-            archives.iter().filter(|archive| self.allows_archive(archive)).cloned().collect();
-        // A mirror may have a name of its own.
-        let is_own_mirror = |archive: &AptArchiveIdentity| {
-            !archive.origin.starts_with("Debian")
-                && !archive.origin.starts_with("Ubuntu")
-                && [&archive.label, &archive.suite, &archive.codename]
-                    .iter()
-                    .any(|name| name.to_lowercase().contains("security"))
-        };
         let system = &self.distribution;
-        // Debian's unstable, and derivatives that rebuild everything, have their fixes in the main archive.
-        let needs_none = self.security.is_empty() || system.version.is_empty();
-        if allowed.iter().any(is_own_mirror) || (needs_none && !allowed.is_empty()) {
-            return None;
-        }
         let release = if system.base.is_empty() { &system.codename } else { &system.base };
-        let column = if allowed.iter().any(|archive| archive.origin == "UbuntuESM") {
-            "eol-esm"
-        } else {
-            "eol-lts"
+        let is_saved = |index: &ArchiveIndex| {
+            self.saved_packages_uri
+                .as_ref()
+                .is_some_and(|uri| index.identity().base.starts_with(uri))
         };
+        let allowed: Vec<&ArchiveIndex> = indexes
+            .iter()
+            .filter(|index| self.allows_archive(index.identity()) && !is_saved(index))
+            .collect();
+        let column = [("-infra-legacy-security", "eol-legacy"), ("-infra-security", "eol-esm")]
+            .into_iter()
+            .find(|(name, _)| allowed.iter().any(|index| index.has_in_name(name)))
+            .map_or("eol-lts", |(_, column)| column);
         if let Some(end) = end_of_support(support, release, column).filter(|end| *end < today) {
             return Some(format!(
                 "{release} has had no security fixes since {end}: upgrade to a newer release"
             ));
         }
-        // apt takes nothing from an archive below that of the installed version.
-        let is_main = |archive: &&ConfiguredArchive| {
-            archive.release.codename == *release && !archive.release.suite.contains('-')
+        // Debian's unstable, and derivatives that rebuild everything, have their fixes in the main archive.
+        if (self.security.is_empty() || system.version.is_empty()) && !allowed.is_empty() {
+            return None;
+        }
+
+        // Pro's archives fix only some packages, until ESM Infra takes over at the end of the regular support.
+        let has_regular_support =
+            end_of_support(support, release, "eol").is_some_and(|end| end >= today);
+        let is_of_distribution = |index: &ArchiveIndex| {
+            let archive = index.identity();
+            let is_pro = archive.origin.starts_with("Ubuntu") && archive.origin != "Ubuntu";
+            let is_complete = !is_pro || (archive.origin == "UbuntuESM" && !has_regular_support);
+            (is_complete && self.has_security_archive(std::slice::from_ref(archive)))
+                || (index.may_be_mirror_of(release) && index.has_merged_pockets())
         };
-        let needed = configured
-            .iter()
-            .filter(is_main)
-            .map(|archive| archive.priority)
-            .min()
-            .unwrap_or(0)
-            .max(INSTALLED_PRIORITY);
-        let preferred = configured
-            .iter()
-            .filter(|archive| archive.priority >= needed && self.allows_archive(&archive.release));
+        let is_own_mirror =
+            |index: &ArchiveIndex| index.may_be_mirror_of(release) && index.has_in_name("security");
+        // apt takes nothing from an archive below that of the installed version.
+        let main = indexes.iter().filter(|index| index.is_main_of(release));
+        let needed =
+            main.map(|index| index.archive.priority).min().unwrap_or(0).max(INSTALLED_PRIORITY);
+        let newest = |is_source: &dyn Fn(&ArchiveIndex) -> bool| {
+            let used = allowed.iter().copied().filter(|index| index.archive.priority >= needed);
+            used.filter(|index| is_source(index)).max_by_key(|index| index.published)
+        };
+        // A vendor's archive may have "security" in its name, and must not hide a frozen mirror.
+        if let Some(source) = newest(&is_of_distribution).or_else(|| newest(&is_own_mirror)) {
+            return describe_if_outdated(source, today, security_limit);
+        }
+
+        // A channel may bring the packages itself.
         let suites = [release, "stable"].map(|name| format!("{name}-security/"));
         let is_broken = broken.iter().any(|url| suites.iter().any(|suite| url.contains(suite)));
-        let remedy = if is_broken
-            || self.has_security_archive(
-                &preferred.map(|archive| archive.release.clone()).collect::<Vec<_>>(),
-            ) {
+        let remedy = if self.release.is_some() || is_broken {
             return None;
-        } else if self.has_security_archive(&allowed) {
+        } else if allowed.iter().any(|index| is_of_distribution(index) || is_own_mirror(index)) {
             "it is pinned too low; see `apt-cache policy`"
-        } else if self.has_security_archive(&archives) {
+        } else if indexes.iter().any(is_of_distribution) {
             "allow it in packages.origins"
         } else {
             "add it to apt's sources, or correct its entry"
@@ -84,6 +136,27 @@ impl PackageSelectionRules {
     pub fn support_table_name(&self) -> &'static str {
         if self.distribution.is_or_derives_from("ubuntu") { "ubuntu.csv" } else { "debian.csv" }
     }
+}
+
+fn describe_if_outdated(
+    source: &ArchiveIndex,
+    today: Date,
+    security_limit: Duration,
+) -> Option<String> {
+    let AptArchiveIdentity { base, suite, codename, .. } = source.identity();
+    let name = if suite.is_empty() { codename } else { suite };
+    let Some(published) = source.published else {
+        return Some(format!(
+            "{name} at {base} may lack fixes: publish it with a Date in its Release file"
+        ));
+    };
+    let age_days = u64::try_from(today.duration_since(published).as_hours() / 24).unwrap_or(0);
+    (age_days > MAX_INDEX_AGE_DAYS.max(security_limit.as_secs() / (24 * 3600))).then(|| {
+        format!(
+            "{name} at {base} has had no fixes since {published}: update that mirror, \
+             or put a current mirror or snapshot into apt's sources"
+        )
+    })
 }
 
 /// Returns the date in `column` of the row of `release`, or else that of its regular support.

@@ -96,6 +96,15 @@ fn debian_and_ubuntu_archives_are_classified_as_distribution_or_security() {
         ("UbuntuESMApps", "noble-apps-updates", "noble", "x", true, false),
         ("UbuntuFIPS", "noble", "noble", "UbuntuFIPS", true, true),
         ("UbuntuFIPSUpdates", "noble-updates", "noble", "x", true, true),
+        ("UbuntuFIPSPreview", "noble", "noble", "x", true, true),
+        ("UbuntuESM", "noble-infra-legacy-security", "noble", "x", true, true),
+        ("UbuntuESMApps", "noble-apps-legacy-updates", "noble", "x", true, false),
+        ("UbuntuRealtimeKernel", "noble", "noble", "x", true, true),
+        ("UbuntuROS", "noble-security", "noble", "x", true, true),
+        ("UbuntuROSUpdates", "noble-updates", "noble", "x", true, false),
+        ("UbuntuCIS", "noble", "noble", "x", true, false),
+        ("UbuntuCC", "noble", "noble", "x", true, false),
+        ("Anbox", "noble", "noble", "x", true, false),
         ("UbuntuFIPS", "jammy", "jammy", "UbuntuFIPS", false, false),
         ("Ubuntu", "noble-proposed", "noble", "Ubuntu", false, false),
         ("Ubuntu", "noble-backports", "noble", "Ubuntu", false, false),
@@ -328,4 +337,82 @@ fn sid_is_allowed_only_on_debian_without_version_id() {
     };
     assert!(takes("ID=debian\nVERSION_CODENAME=forky\n"));
     assert!(!takes("ID=debian\nVERSION_CODENAME=trixie\nVERSION_ID=13\n"));
+}
+
+#[test]
+fn a_source_of_fixes_is_complete_current_and_supported() {
+    let support = "series,eol,eol-esm,eol-legacy\nnoble,2029-05-31,2034-04-25,2036-04-29\n";
+    // An archive is `ORIGIN SUITE AGE-IN-DAYS [LIBC6]`.
+    let judge = |archives: &str, year, limit_days: u64, has_channel: bool| {
+        let today = jiff::civil::date(year, 1, 31);
+        let index = |text: &str| {
+            let words: Vec<&str> = text.split(' ').collect();
+            let release = sample_archive_release(words[0], words[1], "noble", words[0]);
+            security_source::ArchiveIndex {
+                archive: upgrade::ConfiguredArchive {
+                    release,
+                    version: String::new(),
+                    priority: 500,
+                },
+                published: words[2]
+                    .parse()
+                    .ok()
+                    .map(|days: i64| today - jiff::Span::new().days(days)),
+                marker_versions: words[3..].iter().map(|version| (*version).to_owned()).collect(),
+            }
+        };
+        let noble = LinuxDistribution { version: "24.04".into(), ..ubuntu_distribution() };
+        let mut rules = PackageSelectionRules::new(&AllowedOrigins::All, noble).unwrap();
+        rules.release = has_channel.then(|| AllowedPackages::nothing(String::new()));
+        let indexes: Vec<_> = archives.split(", ").map(index).collect();
+        let limit = std::time::Duration::from_secs(limit_days * 24 * 3600);
+        rules.missing_security_source(&indexes, &[], support, (today, limit)).unwrap_or_default()
+    };
+    let (fine, frozen, missing) = ("", "has had no fixes since", "add it to apt's sources");
+    // Columns: the archives, the year, `fleet.security_limit`, whether a channel is followed, and the verdict.
+    for (archives, year, limit_days, has_channel, expected) in [
+        ("Ubuntu noble 900, Ubuntu noble-security 35", 2027, 7, false, fine),
+        ("Ubuntu noble-security -3", 2027, 7, false, fine),
+        (
+            "Ubuntu noble-security 36",
+            2027,
+            7,
+            false,
+            "example.com/ubuntu has had no fixes since 2026-12-26",
+        ),
+        ("Ubuntu noble-security none", 2027, 7, false, "with a Date"),
+        ("Ubuntu noble-security 200, Ubuntu noble-security 1", 2027, 7, false, fine),
+        // A deliberate snapshot
+        ("Ubuntu noble-security 90", 2027, 100, false, fine),
+        ("Ubuntu noble-security 101", 2027, 100, false, frozen),
+        ("Ubuntu noble-security 90", 2027, 0, false, frozen),
+        // Archives that must not stand in for it
+        ("Ubuntu noble-security 200, UbuntuESMApps noble-apps-security 0", 2027, 7, false, frozen),
+        ("Ubuntu noble-security 200, UbuntuESM noble-infra-security 0", 2027, 7, false, frozen),
+        ("Ubuntu noble-security 200, Vendor security-tools 0", 2027, 7, false, frozen),
+        ("Ubuntu noble 0 2.39-0ubuntu8, Docker noble 0", 2027, 7, false, missing),
+        ("Ubuntu noble 900, UbuntuRealtimeKernel noble 0", 2027, 7, false, missing),
+        // Merged and renamed mirrors
+        ("Ubuntu noble 2 2.39-0ubuntu8 2.39-0ubuntu8.6", 2027, 7, false, fine),
+        ("Ours production 2 2.39-0ubuntu8.6", 2027, 7, false, fine),
+        ("Ubuntu noble 200 2.39-0ubuntu8.6", 2027, 7, false, frozen),
+        ("Ours noble-security 2", 2027, 7, false, fine),
+        ("Ours noble-security 200", 2027, 7, false, frozen),
+        // The end of support
+        ("Ours noble-security 2", 2030, 7, false, "since 2029-05-31"),
+        ("Ubuntu noble-security 200, UbuntuESM noble-infra-security 2", 2030, 7, false, fine),
+        ("Ours noble-infra-security 2", 2030, 7, false, fine),
+        ("UbuntuESM noble-infra-security 2", 2035, 7, false, "since 2034-04-25"),
+        ("UbuntuESM noble-infra-legacy-security 2", 2035, 7, false, fine),
+        // Channels
+        ("Ubuntu noble 900", 2027, 7, true, fine),
+        ("Ubuntu noble-security 200", 2027, 7, true, frozen),
+        ("Ubuntu noble 900", 2030, 7, true, "since 2029-05-31"),
+    ] {
+        let found = judge(archives, year, limit_days, has_channel);
+        assert!(
+            found.contains(expected) && found.is_empty() == expected.is_empty(),
+            "{archives} in {year}: {found}"
+        );
+    }
 }

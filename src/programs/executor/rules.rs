@@ -1,6 +1,6 @@
 //! The part of the configuration that the executor uses to select and download packages and images.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use lockkeeper_config::{
     self as config,
@@ -24,6 +24,8 @@ pub struct UpdateSettings {
     pub download: DownloadSettings,
     /// Whether updates may be installed long before their reboot.
     pub defers_reboots: bool,
+    /// The setting `fleet.security_limit`.
+    pub security_limit: Duration,
 }
 
 impl UpdateSettings {
@@ -58,6 +60,7 @@ impl From<Settings> for UpdateSettings {
         Self {
             selection_fingerprint: settings.package_selection_hash(),
             defers_reboots: settings.reboot.may_defer(),
+            security_limit: settings.fleet.security_limit,
             canary_group: settings.canary.follow,
             only: Vec::new(),
             packages: settings.packages,

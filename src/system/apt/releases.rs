@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use jiff::civil::Date;
 use lockkeeper_core::packages::origin::AptArchiveIdentity;
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_selection::upgrade::ConfiguredArchive;
+use lockkeeper_selection::{
+    security_source::{ArchiveIndex, MARKER_PACKAGE},
+    upgrade::ConfiguredArchive,
+};
 
-use super::{AptError, apt_get, index_targets};
+use super::{AptError, apt_get, control::stanza_field, index_targets};
 
 /// apt's priority for installed versions. Repositories with a lower priority never provide updates.
 pub(super) const INSTALLED_VERSION_PIN_PRIORITY: i32 = 100;
@@ -41,6 +45,38 @@ pub async fn query_configured_archives(
     layout: &SystemPathLayout,
 ) -> Result<BTreeMap<String, ConfiguredArchive>, AptError> {
     Ok(parse_policy_package_files(&run_apt_cache_policy(layout, std::iter::empty()).await?))
+}
+
+/// Returns the indexes that apt takes packages from. For a source with `Snapshot:`, apt also downloads the live
+/// archive's index, which is not among them.
+pub(crate) async fn query_archive_indexes(
+    layout: &SystemPathLayout,
+) -> Result<Vec<ArchiveIndex>, AptError> {
+    let files = query_configured_archives(layout).await?;
+    let marker = run_apt_cache_policy(layout, std::iter::once(MARKER_PACKAGE.to_owned())).await?;
+    let marker =
+        parse_apt_policy_table(&marker, &files).0.remove(MARKER_PACKAGE).unwrap_or_default();
+    let targets = index_targets::query_index_targets(layout).await?.unwrap_or_default();
+    let index = |(name, archive): (String, ConfiguredArchive)| {
+        let target = targets
+            .iter()
+            .find(|target| name.starts_with(&target.name) && target.is_named_in(&name));
+        let release = target.and_then(index_targets::IndexTarget::read_release_file);
+        let offered =
+            marker.versions.iter().filter(|(_, archives)| archives.contains(&archive.release));
+        ArchiveIndex {
+            published: release.as_deref().and_then(parse_release_date),
+            marker_versions: offered.map(|(version, _)| version.clone()).collect(),
+            archive,
+        }
+    };
+    Ok(files.into_iter().map(index).collect())
+}
+
+/// Reads only the day of `Date: Thu, 25 Apr 2024  9:10:33 UTC`, because archives differ in how they write the time.
+fn parse_release_date(release: &str) -> Option<Date> {
+    let words = stanza_field(release, "Date")?.rsplit(',').next()?.split_whitespace();
+    Date::strptime("%d %b %Y", words.take(3).collect::<Vec<_>>().join(" ")).ok()
 }
 
 async fn run_apt_cache_policy(

@@ -1,6 +1,6 @@
 //! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use jiff::tz::TimeZone;
 use lockkeeper_config::settings::{PhasedUpdatePolicy, UnusedPolicy};
@@ -62,21 +62,21 @@ pub async fn resolve_plan(
     Ok(ResolvedUpdates { plan: Some(rest), kept_back: [whole.kept_back, later].concat(), ..whole })
 }
 
-/// Warns if the machine's archives can bring it no fixes, or, while it `is_idle`, no updates at all. An archive
+/// Warns if the machine's archives can bring it no current fixes, or, while it `is_idle`, no updates at all. An archive
 /// that is broken has a verdict of its own.
 async fn warn_of_missing_archives(
     layout: &SystemPathLayout,
     rules: &PackageSelectionRules,
+    security_limit: Duration,
     is_idle: bool,
 ) -> Result<Vec<Verdict>, AptError> {
-    let archives = releases::query_configured_archives(layout).await?;
-    let archives: Vec<_> = archives.into_values().collect();
-    let has_allowed = archives.iter().any(|archive| rules.allows_archive(&archive.release));
+    let indexes = releases::query_archive_indexes(layout).await?;
+    let has_allowed = indexes.iter().any(|index| rules.allows_archive(&index.archive.release));
     let broken: Vec<String> = broken_sources::broken_source_urls(layout).collect();
     if !has_allowed && !broken.is_empty() {
         return Ok(Vec::new());
     }
-    if is_idle && !archives.is_empty() && !has_allowed {
+    if is_idle && rules.release.is_none() && !indexes.is_empty() && !has_allowed {
         let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
         return Ok(vec![
             Verdict::new(VerdictCode::UpdateWaits, text),
@@ -88,7 +88,8 @@ async fn warn_of_missing_archives(
         fs::read_to_string(table).unwrap_or_default(),
         TimeZone::UTC.to_datetime(clock::wall_clock_now()).date(),
     );
-    let missing = rules.missing_security_source(&archives, &broken, &support, today);
+    let missing =
+        rules.missing_security_source(&indexes, &broken, &support, (today, security_limit));
     Ok(Vec::from_iter(missing.map(|text| Verdict::new(VerdictCode::NoSecuritySource, text))))
 }
 
@@ -123,12 +124,12 @@ async fn resolve_under_rules(
     });
     let too_young = too_young.collect();
     let kept_back = reasons::explain_kept_back(&search).await?;
-    // A channel's publisher chooses the versions, and a release upgrade changes the archives.
+    // A release upgrade changes the archives.
     let is_upgrading = kept_back.iter().any(|kept| kept.why.code == KeepBackCode::NewRelease);
-    let warnings = if request.release.is_some() || is_upgrading {
+    let warnings = if is_upgrading {
         Vec::new()
     } else {
-        warn_of_missing_archives(layout, rules, plan.is_none()).await?
+        warn_of_missing_archives(layout, rules, request.security_limit, plan.is_none()).await?
     };
     let mut found = ResolvedUpdates { plan, kept_back, too_young, warnings, ..Default::default() };
     if found.plan.is_some() {

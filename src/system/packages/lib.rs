@@ -83,6 +83,8 @@ pub struct SelectionCriteria {
     pub data_steps: DataStepRule,
     /// Whether reboots have times of their own, which the other updates must not wait for.
     pub defers_reboots: bool,
+    /// The setting `fleet.security_limit`.
+    pub security_limit: Duration,
 }
 
 impl SelectionCriteria {

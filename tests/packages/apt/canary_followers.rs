@@ -33,6 +33,7 @@ async fn follower_plan_with(
 ) -> Option<Plan> {
     let Settings { packages, containers, download, .. } = Settings::default();
     let rules = UpdateSettings {
+        security_limit: std::time::Duration::ZERO,
         defers_reboots: false,
         packages: PackageSettings { origins, ..packages },
         only: Vec::new(),

@@ -167,6 +167,7 @@ impl ChannelFixture {
             ..Settings::default().packages
         };
         let rules = UpdateSettings {
+            security_limit: std::time::Duration::ZERO,
             defers_reboots: false,
             packages,
             only: Vec::new(),

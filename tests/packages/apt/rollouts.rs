@@ -25,6 +25,7 @@ async fn check(system: &System, only: &[&str]) -> Result<UpdateCheckReport, Pack
     let Settings { packages, containers, download, .. } = Settings::default();
     let min_age = 3 * DAY;
     let rules = UpdateSettings {
+        security_limit: std::time::Duration::ZERO,
         defers_reboots: false,
         packages: PackageSettings { origins: AllowedOrigins::All, min_age, ..packages },
         only: only.iter().map(|name| (*name).to_owned()).collect(),

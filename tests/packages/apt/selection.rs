@@ -384,6 +384,7 @@ async fn a_follower_plans_only_versions_that_the_canary_has_verified() {
     };
     let follow = Some("canary".to_owned());
     let rules = UpdateSettings {
+        security_limit: std::time::Duration::ZERO,
         defers_reboots: false,
         packages,
         only: Vec::new(),

@@ -149,6 +149,7 @@ async fn a_follower_plans_a_version_that_its_canary_installed_as_a_variant_build
     follower.publish(&["fast", "plain"], "1:2.0");
     let defaults = Settings::default();
     let rules = UpdateSettings {
+        security_limit: std::time::Duration::ZERO,
         defers_reboots: false,
         packages: PackageSettings { origins: AllowedOrigins::All, ..defaults.packages },
         only: Vec::new(),

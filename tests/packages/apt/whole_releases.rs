@@ -129,3 +129,20 @@ async fn a_lower_release_replaces_a_recalled_one_unless_that_needs_a_downgrade()
         (Some("2026.8.0"), vec![])
     );
 }
+
+#[tokio::test]
+async fn a_channel_replaces_the_security_archive_but_not_the_support_of_a_release() {
+    let lab = ChannelFixture::new().await;
+    lab.publish_release("1.0.0", &[("alpha", "1.0")]).await;
+    lab.node.write("etc/os-release", "ID=debian\nVERSION_ID=12\nVERSION_CODENAME=bookworm\n");
+    for (end, expected) in [("2999-01-01", false), ("2020-01-01", true)] {
+        lab.node
+            .write("usr/share/distro-info/debian.csv", &format!("series,eol\nbookworm,{end}\n"));
+        let notes = lab.check().await.0.notes;
+        assert_eq!(
+            notes.iter().any(|note| note.code == "no-security-source"),
+            expected,
+            "{notes:?}"
+        );
+    }
+}

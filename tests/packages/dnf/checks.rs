@@ -141,6 +141,7 @@ async fn a_follower_plans_only_versions_that_its_canary_has_verified() {
         ..lockkeeper_config::settings::Settings::default().packages
     };
     let rules = UpdateSettings {
+        security_limit: std::time::Duration::ZERO,
         defers_reboots: false,
         packages,
         only: Vec::new(),

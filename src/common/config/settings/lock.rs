@@ -86,7 +86,7 @@ keys! {
         /// `rebootctl apply PACKAGE --fleet` and `--group`.
         accept_orders: bool = true, boolean();
         /// A security update that has waited this long is a [problem](problems.md). `"0s"`: no
-        /// limit.
+        /// limit. Above 35 days, it is also how old a [mirror](packages.md#a-source-of-security-fixes) may be.
         security_limit: Duration = Duration::from_secs(DEFAULT_SECURITY_LIMIT_SECS),
             duration(ZERO, 365 * DAY);
     }

@@ -263,15 +263,22 @@ fn builtin_archive_patterns(id: &str) -> (&'static [&'static str], &'static [&'s
             &[
                 "o=Ubuntu,a=${codename}",
                 "o=Ubuntu,a=${codename}-updates",
-                "o=UbuntuESM,a=${codename}-infra-updates",
-                "o=UbuntuESMApps,a=${codename}-apps-updates",
+                // The origins of Pro's services are in ubuntu-pro-client's uaclient/entitlements.
+                "o=UbuntuESM,a=${codename}-infra*-updates",
+                "o=UbuntuESMApps,a=${codename}-apps*-updates",
+                "o=UbuntuROSUpdates,n=${codename}*",
+                "o=UbuntuCIS,n=${codename}*",
+                "o=UbuntuCC,n=${codename}*",
+                "o=Anbox,n=${codename}*",
             ],
             &[
                 "o=Ubuntu,a=${codename}-security",
-                "o=UbuntuESM,a=${codename}-infra-security",
-                "o=UbuntuESMApps,a=${codename}-apps-security",
-                // The certified builds of FIPS packages exist in no other archive.
+                "o=UbuntuESM,a=${codename}-infra*-security",
+                "o=UbuntuESMApps,a=${codename}-apps*-security",
+                "o=UbuntuROS,n=${codename}*",
+                // The certified builds of FIPS packages and the real-time kernels get their fixes in no other archive.
                 "o=UbuntuFIPS*,n=${codename}*",
+                "o=UbuntuRealtimeKernel,n=${codename}*",
             ],
         ),
         _ => (&[], &[]),

@@ -221,5 +221,6 @@ fn package_selection_criteria(
         release,
         data_steps: DataStepRule::default(),
         defers_reboots: settings.defers_reboots,
+        security_limit: settings.security_limit,
     })
 }
