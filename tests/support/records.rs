@@ -34,6 +34,7 @@ pub fn record_of(
         explanation,
         timeline,
         kept_back: &[],
+        esm_fixes: &lockkeeper_fleet::esm::EsmFixes::default(),
         groups: &["default".to_owned()],
         versions: &SoftwareVersions::default(),
         taken_back: &[],

@@ -22,6 +22,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
+    esm::EsmFixes,
     messages::outbox::TransportTestResult,
     overview::Fleet,
     record::{HolderActivity, NodeRecord},
@@ -71,6 +72,9 @@ pub struct AgentStatusDoc {
     pub container_updates: Vec<Change>,
     /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBackPackage>,
+    /// The fixes that this machine cannot get without Ubuntu Pro.
+    #[serde(default, skip_serializing_if = "EsmFixes::is_empty")]
+    pub esm_fixes: EsmFixes,
     /// The reasons why a reboot is pending. Empty if none is.
     pub reboot_needed: Vec<String>,
     /// Since when the reboot has been pending.

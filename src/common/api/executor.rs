@@ -25,7 +25,7 @@ use lockkeeper_core::{
     quarantine::{Quarantine, QuarantineEntry, proof::RetryFacts, retry::Versions},
     reboot::stale::StaleUnitsReport,
 };
-use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
+use lockkeeper_fleet::{esm::EsmFixes, pending::CvesByPackage, shared_settings::SharedSettings};
 use lockkeeper_image_slots::ImageSlotName;
 use lockkeeper_releases::{
     pacing::PacerResponse,
@@ -57,6 +57,9 @@ pub struct UpdateCheckReport {
     pub needs_staging: bool,
     /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBackPackage>,
+    /// The fixes that this machine cannot get without Ubuntu Pro.
+    #[serde(default, skip_serializing_if = "EsmFixes::is_empty")]
+    pub esm_fixes: EsmFixes,
     /// Whether a reboot is already pending, for any reason.
     pub reboot: Evidence,
     /// Identifies the package selection rules that produced the plan.

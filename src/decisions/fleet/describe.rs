@@ -28,6 +28,7 @@ use lockkeeper_core::{
 
 use super::{
     documents::DocumentRefs,
+    esm::EsmFixes,
     forecast::DAY,
     pending::start_of_day,
     record::{
@@ -57,6 +58,7 @@ pub struct NodeRecordInputs<'a> {
     pub timeline: &'a CycleTimingHistory,
     /// Packages whose available updates are not installed.
     pub kept_back: &'a [KeptBackPackage],
+    pub esm_fixes: &'a EsmFixes,
     /// The machine's lock groups.
     pub groups: &'a [String],
     pub versions: &'a SoftwareVersions,
@@ -138,6 +140,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
             all: kept_back.len(),
             security: kept_back.iter().filter(|kept| kept.security).count(),
         },
+        esm_fixes: inputs.esm_fixes.clone(),
         container_updates: state
             .changes
             .available

@@ -286,6 +286,9 @@ impl FixDocuments {
             .iter()
             .any(|why| matches!(RebootReason::parse(why), RebootReason::Other(_)));
         match (missing_fix(version, steps), &report.old_code) {
+            (Some(fix), _) if report.esm_fixes.packages.contains(name) => {
+                FixStatus::NotFixed(format!("needs Ubuntu Pro for {name} {fix}"))
+            }
             (Some(fix), _) => {
                 FixStatus::NotFixed(format!("{name} {version} is older than the fix {fix}"))
             }
@@ -321,6 +324,8 @@ impl FixDocuments {
                     .or_insert_with(|| find_lacking(part, fixes));
                 lacking.extend(lacks.iter().copied());
             }
+            // The others may have Ubuntu Pro.
+            lacking.retain(|name, _| !report.esm_fixes.packages.contains(*name));
             let Some(since) = lacking.values().copied().min() else { continue };
             let packages = format!(
                 "{}, which other machines have",

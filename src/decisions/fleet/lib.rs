@@ -10,6 +10,7 @@ pub mod cycle_recorder;
 pub mod describe;
 pub mod documents;
 pub mod duplicates;
+pub mod esm;
 pub mod fixes;
 pub mod forecast;
 pub mod incidents;

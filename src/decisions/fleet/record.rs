@@ -17,7 +17,7 @@ use lockkeeper_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::documents::DocumentRefs;
+use super::{documents::DocumentRefs, esm::EsmFixes};
 use crate::outage::Availability;
 
 /// The default of `fleet.security_limit`, which also applies to agents that publish none.
@@ -111,6 +111,9 @@ pub struct NodeUpdateStatus {
     pub staged: PackageCount,
     /// Packages that have a newer version which will not be installed.
     pub kept_back: PackageCount,
+    /// The fixes that this machine cannot get without Ubuntu Pro.
+    #[serde(skip_serializing_if = "EsmFixes::is_empty")]
+    pub esm_fixes: EsmFixes,
     /// The first of the container updates that are ready to install.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub container_updates: Vec<String>,

@@ -48,6 +48,9 @@ pub struct SearchResult<'a> {
     /// No machine has seen a changelog that names the CVE.
     #[serde(skip)]
     pub is_cve_unknown: bool,
+    /// The host names of the `unknown` machines that lack fixes in ESM.
+    #[serde(skip)]
+    pub lacking_esm: Vec<&'a str>,
 }
 
 impl FleetSearch {
@@ -88,7 +91,15 @@ impl FleetSearch {
             }
         };
         let names = text::abbreviated_list(result.unknown.values().copied(), 10);
-        (!names.is_empty()).then(|| format!("Unknown for {names}: {why}."))
+        // The Pro client names no CVEs without the network.
+        let esm = match self {
+            Self::Cve(id) if !result.lacking_esm.is_empty() => format!(
+                " Ubuntu Pro has fixes that {} cannot get: run `pro fix --dry-run {id}` there to see whether this is one.",
+                text::abbreviated_list(result.lacking_esm.iter().copied(), 10)
+            ),
+            _ => String::new(),
+        };
+        (!names.is_empty()).then(|| format!("Unknown for {names}: {why}.{esm}"))
     }
 }
 
@@ -154,7 +165,12 @@ impl RunningSearch<'_> {
             match find(machine) {
                 Some(found) if found.is_empty() => {}
                 Some(found) => drop(result.found.insert(id, found)),
-                None => drop(result.unknown.insert(id, &machine.record.name)),
+                None => {
+                    result.unknown.insert(id, &machine.record.name);
+                    if machine.report().is_some_and(|report| !report.esm_fixes.is_empty()) {
+                        result.lacking_esm.push(&machine.record.name);
+                    }
+                }
             }
         }
         machines.retain(|(id, _)| result.found.contains_key(id.as_str()));

@@ -17,6 +17,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::{
     cycle_recorder::{CycleRecorder, reverse_packages},
     documents::{DocumentId, DocumentRefs, MAX_DOCUMENT_BYTES, split_inventory},
+    esm::EsmFixes,
     fixes::list_installed_fixes,
     pending::{CvesByPackage, PendingUpdates},
     update_log::{CycleKind, LoggedOutcome, PUBLISHED_LOG_PERIOD, PublishedLog, UpdateLogEntry},
@@ -37,6 +38,7 @@ pub(super) enum PackageNews {
     Installed(Option<BTreeMap<String, String>>),
     Available(Option<Plan>, Vec<KeptBackPackage>),
     Cves(Plan, CvesByPackage),
+    Esm(EsmFixes),
     /// The packages that the cycle's rollback has left.
     Staying(BTreeSet<String>),
 }
@@ -48,6 +50,8 @@ struct StoredHistory {
     /// When this machine began to keep the log.
     log_since: Timestamp,
     pending: PendingUpdates,
+    #[serde(skip_serializing_if = "EsmFixes::is_empty")]
+    esm_fixes: EsmFixes,
     cycle: CycleRecorder,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     staying: BTreeSet<String>,
@@ -87,6 +91,10 @@ impl UpdateHistory {
         &self.stored.pending
     }
 
+    pub(super) fn esm_fixes(&self) -> &EsmFixes {
+        &self.stored.esm_fixes
+    }
+
     pub(super) fn documents(&self) -> &DocumentRefs {
         &self.stored.documents
     }
@@ -104,6 +112,7 @@ impl UpdateHistory {
                 PackageNews::Available(plan, kept_back) => {
                     history.stored.pending.record_check(plan.as_ref(), &kept_back, now);
                 }
+                PackageNews::Esm(fixes) => return history.stored.esm_fixes = fixes,
                 PackageNews::Staying(names) => return history.stored.staying = names,
                 PackageNews::Cves(plan, cves) => history.stored.pending.record_cves(&plan, &cves),
             }

@@ -84,6 +84,7 @@ impl TimelineAndMetricsWriter {
             explanation: &snapshot.explanation,
             timeline: &self.timeline,
             kept_back: &snapshot.kept_back_packages(),
+            esm_fixes: history.esm_fixes(),
             groups: &settings.lock.groups,
             versions: &SoftwareVersions {
                 release: snapshot.release.clone(),

@@ -194,6 +194,12 @@ impl AgentSnapshot {
             staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
             container_updates: self.state.changes.available.ready.clone(),
             kept_back: self.kept_back_packages(),
+            esm_fixes: self
+                .record
+                .report
+                .as_ref()
+                .map(|report| report.esm_fixes.clone())
+                .unwrap_or_default(),
             reboot_needed: match &self.state.reboot_needed {
                 Evidence::Yes { reasons } => reasons.clone(),
                 Evidence::No | Evidence::Unknown { .. } => Vec::new(),

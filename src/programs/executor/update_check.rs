@@ -14,7 +14,7 @@ use crate::{
     context::ExecutorContext,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     object::AuthorizedCall,
-    packages::{check, old_kernels},
+    packages::{check, esm, old_kernels},
     quarantine,
     reboot::{kernel_trial, soft, stale},
     rules::UpdateSettings,
@@ -67,6 +67,7 @@ pub async fn check(
         ))?);
     }
     or_dbus_package_error(quarantine::complete_check_report(context, &mut report).await)?;
+    report.esm_fixes = esm::find_esm_fixes(&layout).await;
     let failures = config_test::failing_config_tests(context).await;
     report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
     let plan = report.plan.as_ref();

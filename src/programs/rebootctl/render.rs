@@ -250,6 +250,9 @@ pub fn format_status(doc: &AgentStatusDoc, now: Timestamp) -> String {
         let count = counted(doc.kept_back.len(), "package");
         let _ = writeln!(text, "  kept back: {count}; `rebootctl plan` shows why");
     }
+    if !doc.esm_fixes.is_empty() {
+        let _ = writeln!(text, "  ESM: {}", doc.esm_fixes);
+    }
     let _ = writeln!(text, "  window: {}", doc.window);
     for also in &doc.also {
         let _ = writeln!(text, "  note: {}: {}", also.code, format_verdict(also, now));

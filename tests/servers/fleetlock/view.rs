@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use lockkeeper_fleet::{metrics, record::NodeUpdateStatus};
+use lockkeeper_fleet::{esm::EsmFixes, metrics, record::NodeUpdateStatus};
 use lockkeeper_lock::{
     LockStore, NodeRecord,
     fleetlock::{FleetLockServer, FleetLockStore},
@@ -46,6 +46,7 @@ fn record(name: &str) -> NodeRecord {
         verdict: name.into(),
         reboot: vec![name.into()],
         groups: vec!["web".into()],
+        esm_fixes: EsmFixes { count: 3, packages: [name.into()].into() },
         ..NodeUpdateStatus::default()
     };
     NodeRecord {
@@ -154,7 +155,10 @@ async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
         let page = get(&hub, path).await.body;
         assert!(page.contains("&#60;b x=&#39;&#34;") && !page.contains("<b x"), "{page}");
     }
+    let page = get(&hub, "/machine?id=7").await.body;
+    assert!(page.contains("fixes for web-7 and 2 more need Ubuntu Pro"), "{page}");
     let last = get(&hub, "/?page=99").await.body;
+    assert!(last.contains("(3 only with Ubuntu Pro)"), "{last}");
     assert_eq!(
         ["web-199", "web-200", "web-201"].map(|name| last.contains(&format!(">{name}</a>"))),
         [false, true, false]

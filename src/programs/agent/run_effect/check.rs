@@ -85,6 +85,7 @@ pub(super) async fn check_for_updates(
         needs_staging,
         check_again_at,
         kept_back,
+        esm_fixes,
         reboot,
         choice,
         stale,
@@ -103,6 +104,7 @@ pub(super) async fn check_for_updates(
     }
     let source_broken = notes.iter().any(|note| note.has_code(VerdictCode::SourceSilent));
     context.send_package_news(PackageNews::Available(plan.clone(), kept_back.clone()));
+    context.send_package_news(PackageNews::Esm(esm_fixes));
     match staged {
         Some(staged) if needs_staging && staged.is_of(plan.as_ref()) => {
             let _ = context.inputs.send(DriverInput::Event(Event::StageDeleted));

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_core::{error::format_error_chain, packages::plan::Plan};
+use lockkeeper_fleet::esm::EsmFixes;
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{
@@ -83,6 +84,7 @@ pub async fn check_for_package_updates(
             .is_some_and(|plan| plan.image.is_none() && !plans::is_staged(layout, &plan.id)),
         plan,
         kept_back,
+        esm_fixes: EsmFixes::default(),
         reboot,
         choice: settings.selection_fingerprint.clone(),
         none_installed: named.as_ref().is_some_and(|named| named.packages.is_empty()),

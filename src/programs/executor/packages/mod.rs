@@ -10,6 +10,7 @@ mod data_steps;
 pub mod denied;
 pub mod describe;
 pub(crate) mod earlier;
+pub(crate) mod esm;
 pub(crate) mod going_back;
 pub mod old_kernels;
 pub mod repair;

@@ -132,6 +132,9 @@ impl Screen {
             let (tone, updates) = describe_updates(status, self);
             self.field("Updates", tone, &updates);
         }
+        if !status.esm_fixes.is_empty() {
+            self.field("ESM", Tone::Plain, &status.esm_fixes.to_string());
+        }
         if !status.reboot_needed.is_empty() {
             let since = status
                 .reboot_since

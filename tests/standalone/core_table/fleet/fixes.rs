@@ -2,11 +2,12 @@
 
 use lockkeeper_fleet::{
     documents::{DocumentId, Documents, split_inventory},
+    esm::EsmFixes,
     fixes::FixDocuments,
     overview::Fleet,
     pending::AvailableUpdate,
     record::NodeUpdateStatus,
-    search::FleetSearch,
+    search::{FleetSearch, SearchResult},
     select::MachineSelection,
 };
 use support::builders::{NOON, wall};
@@ -60,8 +61,7 @@ impl Store {
         });
     }
 
-    /// Returns the names of the machines that were found, and of the unknown ones.
-    fn search(&self, search: &FleetSearch) -> [String; 2] {
+    fn run(&self, search: &FleetSearch) -> SearchResult<'_> {
         let (mut machines, mut running) =
             (MachineSelection::default().select_machines(&self.fleet), search.start());
         for _ in 0..FixDocuments::ROUNDS {
@@ -69,7 +69,12 @@ impl Store {
                 running.add(id, &self.documents[&id]);
             }
         }
-        let result = running.retain_matches(&self.fleet, &mut machines);
+        running.retain_matches(&self.fleet, &mut machines)
+    }
+
+    /// Returns the names of the machines that were found, and of the unknown ones.
+    fn search(&self, search: &FleetSearch) -> [String; 2] {
+        let result = self.run(search);
         [
             result.found.into_keys().collect::<Vec<_>>().join(" "),
             result.unknown.into_keys().collect::<Vec<_>>().join(" "),
@@ -180,4 +185,46 @@ fn a_hub_that_keeps_its_documents_learns_of_a_fix_for_another_package() {
         lagging.push(store.fleet.machines["lags"].report().unwrap().security_wait().is_some());
     }
     assert_eq!(lagging, [false, true]);
+}
+
+#[test]
+fn the_pro_clients_output_names_the_fixes_that_are_out_of_reach() {
+    let parse = |name: &str| {
+        let file = format!("{}/tests/fixtures/pro/{name}.json", env!("CARGO_MANIFEST_DIR"));
+        EsmFixes::from_client_output(&std::fs::read_to_string(file).unwrap())
+    };
+    for name in ["unattached", "not-enabled", "not-entitled"] {
+        let fixes = parse(name).unwrap();
+        assert_eq!(
+            fixes.to_string(),
+            "fixes for htop, libmagick and 1 more need Ubuntu Pro",
+            "{name}"
+        );
+    }
+    assert!(parse("enabled").unwrap().is_empty());
+    assert!(parse("failure").is_err(), "an error must not pass for an empty list");
+}
+
+#[test]
+fn a_fix_that_needs_ubuntu_pro_is_found_but_does_not_wait() {
+    let (mut store, mut read) = (Store::default(), FixDocuments::default());
+    store.add("pro", "15.8-1+esm1", [&[], &[fix("libpq5", Some("15.8-1"), "15.8-1+esm1")]], |_| ());
+    store.add("free", "15.8-1", [&[], &[]], |report| {
+        report.esm_fixes = EsmFixes { count: 1, packages: ["libpq5".to_owned()].into() };
+    });
+    assert_eq!(
+        store.run(&FleetSearch::for_cve(CVE).unwrap()).found["free"],
+        "needs Ubuntu Pro for libpq5 15.8-1+esm1"
+    );
+    let unseen = FleetSearch::for_cve("CVE-2026-9999").unwrap();
+    let note = unseen.describe_unknown(&store.run(&unseen)).unwrap();
+    assert!(note.contains("that free cannot get: run `pro fix --dry-run CVE-2026-9999`"), "{note}");
+
+    for _ in 0..FixDocuments::ROUNDS {
+        for id in read.missing(&store.fleet) {
+            read.add(id, &store.documents[&id]);
+        }
+    }
+    read.mark_lagging_machines(&mut store.fleet);
+    assert_eq!(store.fleet.machines["free"].security_updates(), 0);
 }
