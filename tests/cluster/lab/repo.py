@@ -332,7 +332,7 @@ def _stanza_as_of(tree: Path, deb: Path, _changed: int) -> str:
 
 
 def _release(suite: Path, says: dict[str, str]) -> bytes:
-    lines = [*(f"{name}: {value}" for name, value in says.items()), f"Date: {formatdate(usegmt=True)}"]
+    lines = [f"{name}: {value}" for name, value in (says | {"Date": says.get("Date", formatdate(usegmt=True))}).items()]
     components = " ".join(sorted(folder.name for folder in suite.iterdir() if folder.is_dir()))
     architectures = " ".join(sorted(folder.name.removeprefix("binary-") for folder in suite.glob("main/binary-*")))
     lines += [f"Architectures: {architectures}", f"Components: {components}", "Acquire-By-Hash: yes", "SHA256:"]

@@ -6,6 +6,7 @@ configuration that Ubuntu's packages bring.
 from __future__ import annotations
 
 import shutil
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,6 +75,9 @@ class Archive(Repo):
     """One address of Ubuntu's, with some suites of one pool."""
 
     components = ("main", "multiverse", "restricted", "universe")
+    origin = "Ubuntu"
+    days_behind = 0  # how long before its publication an index is dated
+    published = ""  # the day that its indexes name
 
     def __init__(self, lab: Lab, name: str, port: int, release: Release, pockets: list[str]) -> None:
         super().__init__(lab.dir / name, lab.net, port)
@@ -97,9 +101,12 @@ class Archive(Repo):
     def publish(self, more: str = "") -> None:
         """Writes and signs the index of each suite."""
         codename = self._version.codename
+        date = time.gmtime(time.time() - self.days_behind * 86400)
+        self.published = time.strftime("%F", date)
         for pocket, debs in self._pockets.items():
-            says = {"Origin": "Ubuntu", "Label": "Ubuntu", "Suite": codename + pocket, "Codename": codename}
+            says = {"Origin": self.origin, "Label": self.origin, "Suite": codename + pocket, "Codename": codename}
             says["Version"] = self._version.version
+            says["Date"] = time.strftime("%a, %d %b %Y %k:%M:%S UTC", date)
             packages = "".join(fields + self.stanza(self.pool / deb) for deb, fields in sorted(debs.items()))
             self._suite(codename + pocket, packages, says, more)
 
