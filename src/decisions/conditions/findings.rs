@@ -214,6 +214,9 @@ finding_codes! {
     /// This machine is a member of a [database or queue cluster](clusters.md), and the hook for it is
     /// not enabled. So a machine may go while another member is down. Only root sees all of these.
     ClusterWithoutHook = "cluster-without-hook", Warning;
+    /// A shipped hook could not do its job, and has let the update go on: the Alertmanager's [has set
+    /// no silence](silences.md), for example.
+    HookWarns = "hook-warns", Warning;
     /// A [shipped drain](hooks.md#shipped-hooks) lacks some of its links. This is a warning;
     /// `rebootctl hooks enable NAME` adds them.
     DrainHalfLinked = "drain-half-linked", Warning;

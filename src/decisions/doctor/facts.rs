@@ -39,6 +39,9 @@ pub struct DoctorMachineFacts {
     pub half_linked_drains: Vec<HalfLinkedDrain>,
     /// The shipped hooks that are not enabled, although their cluster runs here.
     pub missing_cluster_hooks: Vec<String>,
+    /// The things that shipped hooks have failed to do.
+    pub hook_warnings: Vec<String>,
+
     /// One message for each configured file that the agent or a probe cannot read or use.
     pub unusable_files: Vec<String>,
     /// A message if the executor's state directory is a symlink, which keeps systemd from starting

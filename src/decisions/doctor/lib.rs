@@ -83,6 +83,7 @@ mod testing {
             unrunnable_hooks: Vec::new(),
             half_linked_drains: Vec::new(),
             missing_cluster_hooks: Vec::new(),
+            hook_warnings: Vec::new(),
             failing_checks: Vec::new(),
             executor_dir_symlink: None,
             volatile_root: None,

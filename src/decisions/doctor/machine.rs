@@ -54,6 +54,7 @@ pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<Doctor
     .chain(machine.credential_denied.as_deref().map(credential_denied_finding))
     .chain(machine.half_linked_drains.iter().map(HalfLinkedDrain::diagnose))
     .chain(machine.missing_cluster_hooks.iter().map(|name| missing_cluster_hook_finding(name)))
+    .chain(machine.hook_warnings.iter().map(|text| finding(FindingCode::HookWarns, text.clone())))
     .chain(machine.unusable_files.iter().map(unusable_file_finding))
     .chain(explained.iter().filter_map(problems::note_finding))
     .chain(updater_conflicts::diagnose_updater_conflicts(machine))

@@ -116,6 +116,7 @@ def missing_alertmanager_is_reported(lab: Lab, node: Node, pager: Pager) -> None
     node.wait_up()
     lab.wait_updated([node], "3.0", GOOD)
     assert "warning: the hook alertmanager could not" in node.rebootctl("hooks").stdout
+    assert "hook-warns" in node.rebootctl("doctor", "--json", check=False).stdout
     assert closed in node.journal("--identifier=lockkeeper-hook")
     lab.say("without an Alertmanager, the machine waits, reboots and warns")
     configure_hook(node)

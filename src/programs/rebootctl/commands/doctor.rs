@@ -205,6 +205,7 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         unrunnable_hooks: hooks::unrunnable_hooks(root, settings.as_ref().ok()),
         half_linked_drains: drains::find_half_linked_drains(root),
         missing_cluster_hooks: drains::find_missing_cluster_hooks(root).await,
+        hook_warnings: drains::read_hook_warnings(root),
         executor_dir_symlink: lockkeeper_host::layout::detect_state_dir_symlink()
             .map(|why| why.to_string()),
         volatile_root: volatile_root::find_in_memory_package_dir(
