@@ -118,7 +118,10 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
                 "this machine's clock is not synchronised: the lock does not depend on it, but \
                  maintenance windows, freeze dates and certificates do",
             )
-            .with_commands(["timedatectl set-ntp true", "timedatectl timesync-status"]),
+            .with_commands([
+                "timedatectl set-ntp true  # needs chrony or systemd-timesyncd",
+                "timedatectl status",
+            ]),
         ),
         Err(why) => Some(finding(
             FindingCode::ClockUnknown,
