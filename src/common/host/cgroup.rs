@@ -8,6 +8,24 @@ pub fn systemd_unit_of_process(proc_dir: &Path) -> Option<String> {
     parse_unit_from_cgroup_file(&fs::read_to_string(proc_dir.join("cgroup")).ok()?)
 }
 
+/// Returns the unit of a user's own service manager that the process is in, if it is. The user may give a cgroup any
+/// name.
+#[must_use]
+pub fn user_unit_of_process(proc_dir: &Path) -> Option<String> {
+    parse_user_unit(&fs::read_to_string(proc_dir.join("cgroup")).ok()?).map(str::to_owned)
+}
+
+fn parse_user_unit(text: &str) -> Option<&str> {
+    text.lines().find_map(|line| {
+        let mut units = line.split('/').filter(|part| is_unit_with_processes(part));
+        units.next().filter(|manager| manager.starts_with("user@")).and(units.next())
+    })
+}
+
+fn is_unit_with_processes(name: &str) -> bool {
+    [".service", ".scope"].iter().any(|kind| name.ends_with(kind))
+}
+
 /// Like [`systemd_unit_of_process`], with the last part of the cgroup's path.
 pub(crate) fn unit_and_cgroup_of_process(proc_dir: &Path) -> (Option<String>, String) {
     let text = fs::read_to_string(proc_dir.join("cgroup")).unwrap_or_default();
@@ -44,8 +62,7 @@ fn parse_unit_from_cgroup_line(line: &str) -> Option<String> {
     if controllers != "name=systemd" && !(number == "0" && controllers.is_empty()) {
         return None;
     }
-    let unit = |part: &&str| [".service", ".scope"].iter().any(|kind| part.ends_with(kind));
-    let found = path.split('/').find(unit)?;
+    let found = path.split('/').find(|part| is_unit_with_processes(part))?;
     // systemd prefixes "_" to names that could clash with the kernel's cgroup files.
     Some(found.strip_prefix('_').unwrap_or(found).to_owned())
 }

@@ -25,6 +25,7 @@ mod exemptions;
 pub mod in_use;
 mod maps;
 pub mod restarted;
+mod roles;
 mod script;
 mod stat;
 
@@ -64,19 +65,24 @@ pub async fn check_stale_processes(
     if rules.mode == StaleRestartMode::Off {
         return Ok((StaleUnitsReport::default(), BTreeMap::new()));
     }
-    // The scan blocks, and can take a while on a machine with many processes.
-    let scan = tokio::task::spawn_blocking(|| scan_for_stale_processes(Path::new("/proc"))).await;
-    let scan = scan.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
-    let facts = systemd.restart_facts_by_unit(&stale_service_names(&scan)).await?;
+    let (scan, facts) = scan_with_service_facts(systemd).await?;
     let mut report = classify_stale_units(&scan, &facts, rules, restarted);
     let due = report.units_with_action(StaleUnitAction::Restart).collect();
-    let mut exempted = exemptions::find_exemptions(Path::new("/"), due).await;
-    for unit in &mut report.units {
-        if let Some(why) = exempted.remove(&unit.name) {
-            (unit.action, unit.why) = (StaleUnitAction::Leave, why);
-        }
-    }
+    let exempted = exemptions::find_exemptions(Path::new("/"), due).await;
+    report.skip_restarts(exempted);
     Ok((report, facts))
+}
+
+/// Like [`scan_for_stale_processes`], and asks systemd about their services.
+pub async fn scan_with_service_facts(
+    systemd: &Systemd,
+) -> Result<(StaleProcessScan, BTreeMap<String, ServiceRestartFacts>), StaleProcessCheckError> {
+    // The scan blocks, and can take a while on a machine with many processes.
+    let scan = tokio::task::spawn_blocking(|| scan_for_stale_processes(Path::new("/proc"))).await;
+    let mut scan = scan.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+    let facts = systemd.restart_facts_by_unit(&stale_service_names(&scan)).await?;
+    roles::complete_roles(systemd, &mut scan.stale, &facts).await?;
+    Ok((scan, facts))
 }
 
 fn stale_service_names(scan: &StaleProcessScan) -> Vec<String> {
@@ -136,12 +142,11 @@ pub fn scan_for_stale_processes(proc: &Path) -> Result<StaleProcessScan, ProcSca
 
 fn build_stale_process(pid: u32, proc_dir: &Path, files: Vec<String>) -> StaleProcess {
     let name = fs::read_to_string(proc_dir.join("comm")).unwrap_or_default();
-    StaleProcess {
-        pid,
-        name: name.trim_end().to_owned(),
-        unit: cgroup::systemd_unit_of_process(proc_dir),
-        files,
-    }
+    // Any user can name a process, and backquotes mark the commands that lockkeeper advises.
+    let name = name.trim_end().replace(|c: char| c.is_control() || "`/".contains(c), "?");
+    let unit = cgroup::systemd_unit_of_process(proc_dir);
+    let role = roles::role_by_cgroup(proc_dir, unit.as_deref());
+    StaleProcess { pid, name, unit, role, files }
 }
 
 enum ProcessFreshness {

@@ -341,7 +341,7 @@ impl Systemd {
         // Skip the other service properties, for which systemd would read a dozen kernel files.
         let unit = proxy.get_all(UNIT_DBUS_INTERFACE).await;
         let mut all = unit.map_err(wrap_dbus_call_error(format!("GetAll of {name}")))?;
-        for property in ["Type", "StandardInput", "Restart", "KillMode"] {
+        for property in ["Type", "StandardInput", "Restart", "KillMode", "MainPID"] {
             let value = proxy.get("org.freedesktop.systemd1.Service", property).await;
             all.insert(
                 property.to_owned(),
@@ -514,6 +514,7 @@ fn parse_restart_facts(name: &str, properties: &DbusPropertyMap) -> ServiceResta
         service_type: unit.service_type,
         obstacle,
         outdated: properties.get_or_default("NeedDaemonReload"),
+        main_pid: properties.get_or_default("MainPID"),
         spares_children: ["process", "none"]
             .contains(&&*properties.get_or_default::<String>("KillMode")),
     }

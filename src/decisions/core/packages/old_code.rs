@@ -10,33 +10,64 @@ use super::{
 };
 use crate::{
     glob::matches_any_glob,
-    reboot::{reason::RebootReason, stale::StaleProcess},
+    reboot::{
+        reason::RebootReason,
+        stale::{ProcessRole, StaleProcess, hosts_other_workloads, split_user_service},
+    },
+    text::{shell_operand, shell_quote},
 };
 
 /// For each binary package, a clause that says what still runs its old code. A unit is its first word.
 pub type OldCode = BTreeMap<String, String>;
 
 /// Logins end by themselves, and the administrator's own must not keep a fix from being complete.
-const PASSING_UNITS: [&str; 3] = ["session-*.scope", "*getty*", "lockkeeper-executor.service"];
-const USER_MANAGER_PROCESSES: [&str; 2] = ["systemd", "(sd-pam)"];
+const PASSING_UNITS: [&str; 4] =
+    ["session-*.scope", "user@*", "*getty*", "lockkeeper-executor.service"];
 
-/// Returns the unit that uses each replaced file, by the paths under which a package may have it now.
+/// Says that `process` runs old code, and what ends that. Returns `None` if it ends by itself.
+fn describe_process(process: &StaleProcess) -> Option<String> {
+    let is_passing = |unit: &&String| matches_any_glob(&PASSING_UNITS.map(str::to_owned), unit);
+    if process.role == ProcessRole::Member {
+        process.unit.as_ref().filter(|unit| !is_passing(unit))?;
+    }
+    let Some(unit) = process.unit_to_restart() else {
+        return Some(format!(
+            "the program {} (process {}) still uses its old files, until you restart it or reboot",
+            process.name, process.pid
+        ));
+    };
+    let end = if restart_command(&unit).is_some() { "it is restarted" } else { "the next reboot" };
+    Some(format!("{unit} still uses its old files, until {end}"))
+}
+
+/// Returns the command that restarts the service with which a `clause` of [`OldCode`] begins, unless that would
+/// take other things down.
 #[must_use]
-pub fn units_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, &str> {
-    let (passing, mut found) = (PASSING_UNITS.map(str::to_owned), BTreeMap::new());
-    for process in stale {
-        let is_login = |unit: &str| {
-            matches_any_glob(&passing, unit)
-                || (unit.starts_with("user@") && USER_MANAGER_PROCESSES.contains(&&*process.name))
-        };
-        let Some(unit) = process.unit.as_deref().filter(|unit| !is_login(unit)) else { continue };
+pub fn restart_command(clause: &str) -> Option<String> {
+    let unit = clause.split(' ').next()?;
+    let (user, service) = split_user_service(unit).unwrap_or(("", unit));
+    let manager = match user {
+        _ if !service.ends_with(".service") || hosts_other_workloads(service) => return None,
+        "" => String::new(),
+        _ => format!(" --user --machine={}@", shell_quote(user)),
+    };
+    Some(format!("systemctl{manager} restart {}", shell_operand(service)))
+}
+
+/// Returns a clause about each replaced file that is in use, by the paths under which a package may have it now.
+#[must_use]
+pub fn users_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    for (process, clause) in stale.iter().filter_map(|one| Some((one, describe_process(one)?))) {
         for file in &process.files {
             let file = file.trim_end_matches(".dpkg-new").trim_end_matches(".dpkg-tmp");
             // `libz.so.1.2.13` may have become `libz.so.1.3`, but the link `libz.so.1` stays.
             let link = file.split_once(".so.").and_then(|(name, version)| {
                 Some(format!("{name}.so.{}", version.split_once('.')?.0))
             });
-            found.extend(link.into_iter().chain([file.to_owned()]).map(|path| (path, unit)));
+            found.extend(
+                link.into_iter().chain([file.to_owned()]).map(|path| (path, clause.clone())),
+            );
         }
     }
     found
@@ -45,14 +76,15 @@ pub fn units_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, &str> 
 /// Returns the packages that own the `replaced` files.
 #[must_use]
 pub fn of_replaced_files(
-    replaced: &BTreeMap<String, &str>,
+    replaced: &BTreeMap<String, String>,
     owners: &BTreeMap<String, Vec<String>>,
 ) -> OldCode {
-    let of_file = |(file, unit): (&String, &&str)| {
-        let why = format!("{unit} still uses its old files");
-        owners.get(file).into_iter().flatten().map(move |package| (package.clone(), why.clone()))
-    };
-    replaced.iter().flat_map(of_file).collect()
+    let mut found = OldCode::new();
+    for (file, clause) in replaced {
+        let packages = owners.get(file).into_iter().flatten();
+        found.extend(packages.map(|package| (package.clone(), clause.clone())));
+    }
+    found
 }
 
 /// Returns the packages of the kernels that are newer than the `running` one, for whatever reason
@@ -69,7 +101,11 @@ pub fn of_newer_kernels(installed: &[InstalledPackage], running: &str) -> OldCod
     let parts = newer.flat_map(|image| {
         binaries().filter(|part| is_kernel_package(&part.name) && part.version == image.version)
     });
-    parts.map(|part| (part.name.clone(), format!("kernel {running} still runs"))).collect()
+    parts
+        .map(|part| {
+            (part.name.clone(), format!("kernel {running} still runs, until the next reboot"))
+        })
+        .collect()
 }
 
 /// Returns the packages that the `reasons` for a pending reboot name.
@@ -98,6 +134,7 @@ mod tests {
             pid: 7,
             name: name.to_owned(),
             unit: Some(unit.to_owned()),
+            role: ProcessRole::Member,
             files: files.iter().map(|file| (*file).to_owned()).collect(),
         };
         let stale = [
@@ -111,8 +148,34 @@ mod tests {
             ("/lib/libc.so.6", "libc6"),
         ]
         .map(|(file, package)| (file.to_owned(), vec![package.to_owned()]));
-        let found = of_replaced_files(&units_by_replaced_file(&stale), &owners.into());
+        let found = of_replaced_files(&users_by_replaced_file(&stale), &owners.into());
         assert_eq!(found.keys().collect::<Vec<_>>(), ["libssl3", "zlib1g"]);
+    }
+
+    #[test]
+    fn old_code_is_told_with_what_ends_it() {
+        let of_alice =
+            |name: &str| ProcessRole::UserService { user: "alice".into(), service: name.into() };
+        for (unit, role, start, command) in [
+            ("a@b.service", ProcessRole::Member, "a@b.service ", "systemctl restart 'a@b.service'"),
+            ("docker.service", ProcessRole::Member, "docker.service ", ""),
+            ("cron.service", ProcessRole::Program, "the program app (process 7) ", ""),
+            ("session-4.scope", ProcessRole::Program, "the program app (process 7) ", ""),
+            ("user@1000.service", of_alice("dbus.service"), "alice/dbus.service ", ""),
+            (
+                "user@1000.service",
+                of_alice("web.service"),
+                "alice/web.service ",
+                "systemctl --user --machine=alice@ restart web.service",
+            ),
+        ] {
+            let (name, unit) = ("app".to_owned(), Some(unit.to_owned()));
+            let process = StaleProcess { pid: 7, name, unit, role, files: Vec::new() };
+            let clause = describe_process(&process).unwrap();
+            assert!(clause.starts_with(start), "{clause}");
+            assert_eq!(clause.ends_with("reboot"), command.is_empty(), "{clause}");
+            assert_eq!(restart_command(&clause).unwrap_or_default(), command);
+        }
     }
 
     #[test]

@@ -17,13 +17,13 @@ use lockkeeper_core::{
 use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_stale::{self as stale, restarted};
 use lockkeeper_systemd::jobs::UnitJobOutcome;
-use lockkeeper_workloads::baseline::program::Comeback;
+use lockkeeper_workloads::baseline::program::{Comeback, Program};
 use tracing::{info, warn};
 
 use crate::{
     context::ExecutorContext,
     error::WorkloadError,
-    workloads::{config_test, programs, record_file},
+    workloads::{config_test, programs, record_file, user_protocol::RestartStep, users},
 };
 
 /// The total time allowed for restarting all stale services.
@@ -41,7 +41,8 @@ pub async fn report_stale_services(
 
 fn restart_rules(context: &ExecutorContext, mode: StaleRestartMode) -> StaleRestartRules {
     let (never, by_reboot) = (context.services.never.clone(), context.services.by_reboot.clone());
-    StaleRestartRules { mode, never, by_reboot, ignore: context.ignore.clone() }
+    let (ignore, users) = (context.ignore.clone(), context.users.clone());
+    StaleRestartRules { mode, never, by_reboot, ignore, users }
 }
 
 async fn scan_stale_services(
@@ -57,18 +58,14 @@ async fn scan_stale_services(
         .map(str::to_owned)
         .collect();
     let failures = config_test::failing_config_tests_of_units(context, &to_stop).await;
-    let endangered = find_endangered_programs(context, &facts).await?;
-    for unit in report.units.iter_mut().filter(|unit| unit.action == StaleUnitAction::Restart) {
-        if let Some(program) = endangered.get(&unit.name) {
-            unit.action = StaleUnitAction::Leave;
-            unit.why = format!("it may not start {program} again; restart it yourself");
-        }
-    }
+    report.skip_restarts(find_endangered_programs(context, &facts).await?);
+    let of_users = report.user_services_to_restart();
+    report.skip_restarts(users::restart_services(context, of_users, RestartStep::Foresee).await?);
     report.skip_restart_of_misconfigured(&failures);
     Ok((report, facts))
 }
 
-/// Returns, by service, a program that the service's restart would end, perhaps for good.
+/// Returns the services whose restart would end a program, perhaps for good, each with a sentence that names it.
 async fn find_endangered_programs(
     context: &ExecutorContext,
     facts: &BTreeMap<String, ServiceRestartFacts>,
@@ -78,7 +75,11 @@ async fn find_endangered_programs(
     let found =
         programs::find_in_services(context, &services.collect::<Vec<_>>()).await?.into_iter();
     let unlikely = found.filter(|program| program.comeback == Comeback::Unlikely);
-    Ok(unlikely.filter_map(|program| Some((program.service.clone()?, program.name()))).collect())
+    let describe = |program: Program| {
+        let why = format!("it may not start {} again; restart it yourself", program.name());
+        Some((program.service?, why))
+    };
+    Ok(unlikely.filter_map(describe).collect())
 }
 
 /// Determines whether a reboot is needed because a stale service cannot be restarted. A failed or
@@ -130,6 +131,15 @@ pub async fn restart_stale_services(
     if facts.values().any(|facts| facts.outdated) {
         context.systemd.daemon_reload().await?;
     }
+    let of_users = report.user_services_to_restart();
+    for (user, services) in &of_users {
+        let names: Vec<String> = services.iter().map(|name| format!("{user}/{name}")).collect();
+        restarted::record_restarted_units(&context.restarted_file, &names)?;
+        info!("restarting services that use replaced files: {}", names.join(", "));
+    }
+    for (name, why) in users::restart_services(context, of_users, RestartStep::Restart).await? {
+        warn!("{name} could not be restarted: {why}");
+    }
     let due = |agent| move |name: &&str| (*name == AGENT_SYSTEMD_UNIT) == agent;
     for agent in [false, true] {
         let names = report
@@ -139,6 +149,30 @@ pub async fn restart_stale_services(
         restart_units(context, &names.collect::<Vec<_>>(), "that use replaced files").await?;
     }
     self::report_stale_services(context).await
+}
+
+/// In a user's helper: restarts those of the user's services `names` that allow it, or only foresees that. Returns
+/// why each of the others is not restarted.
+pub(crate) async fn restart_own_services(
+    context: &ExecutorContext,
+    mut names: Vec<String>,
+    step: RestartStep,
+) -> Result<BTreeMap<String, String>, WorkloadError> {
+    let facts = context.systemd.restart_facts_by_unit(&names).await?;
+    let rules = restart_rules(context, StaleRestartMode::Auto);
+    let mut left = find_endangered_programs(context, &facts).await?;
+    for name in &names {
+        let (action, why) = choose_stale_unit_action(name, facts.get(name), &rules, &[]);
+        left.extend((action != StaleUnitAction::Restart).then(|| (name.clone(), why)));
+    }
+    if step == RestartStep::Restart {
+        names.retain(|name| !left.contains_key(name));
+        let ends =
+            context.systemd.restart_running_units(&names, STALE_SERVICES_RESTART_TIMEOUT).await?;
+        let failed = ends.into_iter().filter(|(_, end)| *end != UnitJobOutcome::Done);
+        left.extend(failed.map(|(name, end)| (name, end.to_string())));
+    }
+    Ok(left)
 }
 
 /// Restarts those of the services `names` that ran when the job began, and starts the enabled ones that had failed.

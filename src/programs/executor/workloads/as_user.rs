@@ -22,7 +22,8 @@ use super::{
     verify,
 };
 use crate::{
-    container_images::rootless_helper, context::ExecutorContext, disturbances, error::WorkloadError,
+    container_images::rootless_helper, context::ExecutorContext, disturbances,
+    error::WorkloadError, reboot::stale,
 };
 
 /// The maximum size of a request to the per-user helper.
@@ -115,6 +116,9 @@ async fn handle_user_helper_request(
         }
         UserHelperTask::FindKill { workload } => UserHelperResponse::Kill(
             disturbances::find_kill_of_container(&context, &workload).await,
+        ),
+        UserHelperTask::Restart { services, step } => UserHelperResponse::NotRestarted(
+            stale::restart_own_services(&context, services, step).await?,
         ),
         UserHelperTask::Foresee => UserHelperResponse::Foreseen(Box::new(
             outlook::predict_own_workloads_after_reboot(&context).await?,

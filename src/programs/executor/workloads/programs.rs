@@ -8,6 +8,7 @@ use lockkeeper_host::{clock, processes::list_processes, state_file};
 use lockkeeper_workloads::{
     baseline::program::{Comeback, Program},
     cron_jobs::{self, JobStarts},
+    process::Process,
     programs::find_programs,
     record::WorkloadRecord,
     running_jobs::RunningJob,
@@ -58,11 +59,19 @@ pub(crate) fn find(
     context: &ExecutorContext,
     record: &WorkloadRecord,
 ) -> Result<Vec<Program>, WorkloadError> {
-    let (settings, processes) =
-        (context.current_verify_settings(), list_processes().map_err(WorkloadError::Processes)?);
+    Ok(find_among(context, record, &list_processes().map_err(WorkloadError::Processes)?))
+}
+
+fn find_among(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    processes: &[Process],
+) -> Vec<Program> {
+    let settings = context.current_verify_settings();
+
     let cutoff = clock::wall_clock_now().checked_sub(settings.timeout).unwrap_or_default();
     let mut found =
-        with_memory(context, |memory| find_programs(&processes, record, &memory.returned, cutoff));
+        with_memory(context, |memory| find_programs(processes, record, &memory.returned, cutoff));
     found.retain(|program| !matches_any_glob(&settings.ignore, &program.name()));
     // Supervisor's configuration says more than the time of a start.
     let is_supervised =
@@ -74,7 +83,20 @@ pub(crate) fn find(
             program.comeback = program.comeback.max(Comeback::Likely);
         }
     }
-    Ok(found)
+    found
+}
+
+/// Returns the ids of the processes that run the programs of logins.
+pub(crate) fn find_pids_in_logins(
+    context: &ExecutorContext,
+) -> Result<BTreeSet<u32>, WorkloadError> {
+    let processes = list_processes().map_err(WorkloadError::Processes)?;
+    let record = WorkloadRecord::new(String::new(), clock::wall_clock_now(), &[].into(), &[]);
+    let programs = find_among(context, &record, &processes);
+    let is_program = |process: &&Process| {
+        programs.iter().any(|program| program.runs_in(std::slice::from_ref(process)))
+    };
+    Ok(processes.iter().filter(is_program).map(|process| process.pid).collect())
 }
 
 /// Like [`find`], for the running `services`.
@@ -90,7 +112,15 @@ pub(crate) async fn find_in_services(
     for unit in &mut record.units {
         unit.main_pid = units.get(&unit.name).map(|now| now.main_pid);
     }
-    find(context, &record)
+    let mut processes = list_processes().map_err(WorkloadError::Processes)?;
+    if context.systemd.runtime_dir().is_some() {
+        // The services are those of this user's manager.
+        let manager = Some(format!("user@{}.service", rustix::process::geteuid().as_raw()));
+        for process in &mut processes {
+            process.unit = (process.unit == manager).then(|| process.cgroup.clone());
+        }
+    }
+    Ok(find_among(context, &record, &processes))
 }
 
 /// Notes whether the program or firewall `name` has come back after a reboot.

@@ -1,6 +1,8 @@
 //! The JSON request and response that the executor exchanges with a per-user helper process
 //! (`as_user`).
 
+use std::collections::BTreeMap;
+
 use lockkeeper_core::disturbance::DisturbanceKind;
 use lockkeeper_workloads::{
     cluster::ClusterManagers, outlook::RebootOutlook, record::WorkloadRecord,
@@ -58,6 +60,15 @@ pub(crate) enum UserHelperTask {
     FindKill { workload: String },
     /// Take a step of an update of the user's container images.
     Images(Box<ImageRequest>),
+    /// Restart these services, which use replaced files.
+    Restart { services: Vec<String>, step: RestartStep },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum RestartStep {
+    /// Only find out which services must not be restarted.
+    Foresee,
+    Restart,
 }
 
 /// The response of a per-user helper process to the executor.
@@ -75,6 +86,8 @@ pub(crate) enum UserHelperResponse {
     Kill(Option<DisturbanceKind>),
     /// The result of a step of an image update, whose type depends on the step.
     Images(serde_json::Value),
+    /// The services that are not restarted, each with the reason.
+    NotRestarted(BTreeMap<String, String>),
     /// The helper failed with this error message.
     Unable(String),
 }

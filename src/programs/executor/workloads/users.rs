@@ -27,7 +27,7 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use super::user_protocol::{
-    UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user,
+    RestartStep, UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user,
 };
 use crate::{context::ExecutorContext, error::WorkloadError};
 
@@ -42,6 +42,8 @@ const USER_RECORDING_RETRY_DELAY: Duration = Duration::from_secs(5);
 const USER_RECORD_REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long restoring a user's workloads may take, in addition to the grace period.
 const USER_WORKLOAD_RESTORE_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long restarting a user's services may take.
+const USER_SERVICES_RESTART_TIMEOUT: Duration = Duration::from_secs(360);
 /// How long a user's service manager may take to start.
 const USER_MANAGER_START_TIMEOUT: Duration = Duration::from_secs(90);
 const USER_MANAGER_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -353,6 +355,50 @@ async fn verify_user_workloads(
     }
 }
 
+/// Has the helper of each user in `by_user` take this `step` for the user's services. Returns those that are not
+/// restarted, as `alice/web.service`, each with the reason.
+pub(crate) async fn restart_services(
+    context: &ExecutorContext,
+    by_user: BTreeMap<String, Vec<String>>,
+    step: RestartStep,
+) -> Result<BTreeMap<String, String>, WorkloadError> {
+    if by_user.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let _guard = context.user_helper_lock.lock().await;
+    let (users, semaphore) =
+        (lingering_users_by_name(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
+    let queries = by_user.iter().map(|(name, services)| {
+        with_permit(&semaphore, restart_user_services(context, users.get(name), services, step))
+    });
+    let mut left = BTreeMap::new();
+    for ((user, services), answer) in by_user.iter().zip(join_all(queries).await) {
+        for service in services {
+            let why = answer.as_ref().map_or_else(Some, |reasons| reasons.get(service));
+            left.extend(why.map(|why| (format!("{user}/{service}"), sanitize_user_text(why))));
+        }
+    }
+    Ok(left)
+}
+
+async fn restart_user_services(
+    context: &ExecutorContext,
+    user: Option<&LingeringUser>,
+    services: &[String],
+    step: RestartStep,
+) -> Result<BTreeMap<String, String>, String> {
+    let user = user.ok_or("its user does not linger")?;
+    let limit = match step {
+        RestartStep::Foresee => USER_RECORD_REFRESH_TIMEOUT,
+        RestartStep::Restart => USER_SERVICES_RESTART_TIMEOUT,
+    };
+    let task = UserHelperTask::Restart { services: services.to_vec(), step };
+    match run_user_helper(context, user, "restart", task, limit).await? {
+        UserHelperResponse::NotRestarted(left) => Ok(left),
+        other => Err(describe_unexpected_helper_response(&other)),
+    }
+}
+
 /// Returns how the user's `workload` was killed, if it is a container and was.
 pub(crate) async fn find_kill_of_container(
     context: &ExecutorContext,
@@ -475,6 +521,7 @@ fn describe_unexpected_helper_response(answer: &UserHelperResponse) -> String {
         UserHelperResponse::Foreseen(_) => "a reboot prediction",
         UserHelperResponse::Images(_) => "a result about images",
         UserHelperResponse::Kill(_) => "a result about a kill",
+        UserHelperResponse::NotRestarted(_) => "a result about restarts",
         UserHelperResponse::Unable(_) => "an error",
     };
     format!("unexpected response from the user's helper process: {kind}")

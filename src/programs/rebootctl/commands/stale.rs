@@ -38,22 +38,16 @@ pub async fn show_stale_units(output: OutputFormat) -> Result<u8, CliError> {
         never: settings.services.never,
         by_reboot: settings.services.by_reboot,
         ignore: settings.workloads.ignore,
+        users: settings.workloads.users,
     };
     // Only root can read the record of restarted services, just as only root sees all processes.
     let done = restarted::read_restarted_units(Path::new(RESTARTED_UNITS_PATH)).unwrap_or_default();
     let bus = zbus::Connection::system().await?;
     let inspection = stale::check_stale_processes(&Systemd::new(bus.clone()), &rules, &done).await;
     let (mut report, _) = inspection.map_err(CliError::from_error)?;
-    if report.units_with_action(StaleUnitAction::Restart).next().is_some() {
-        for left in find_units_left_by_executor(&bus).await.into_iter().flatten() {
-            if let Some(unit) = report
-                .units
-                .iter_mut()
-                .find(|unit| unit.name == left.name && unit.action == StaleUnitAction::Restart)
-            {
-                (unit.action, unit.why) = (left.action, left.why);
-            }
-        }
+    if report.units.iter().any(|unit| unit.action == StaleUnitAction::Restart) {
+        let left = find_units_left_by_executor(&bus).await.into_iter().flatten();
+        report.skip_restarts(left.map(|unit| (unit.name, unit.why)).collect());
     }
     output.print(&report, render::format_stale_process_report)
 }

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{action::StaleUnitAction, special_units::hosts_other_workloads};
+pub use self::{
+    action::StaleUnitAction,
+    special_units::{hosts_other_workloads, starts_jobs},
+};
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
     glob::matches_any_glob,
@@ -27,8 +30,38 @@ pub struct StaleProcess {
     pub name: String,
     /// The system unit that the process belongs to, if any.
     pub unit: Option<String>,
+    pub role: ProcessRole,
     /// The replaced files that the process uses: its program, libraries or script. Never empty.
     pub files: Vec<String>,
+}
+
+/// How a process belongs to its system unit, which decides what ends it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProcessRole {
+    /// It ends with the unit.
+    Member,
+    /// It is in a service of the user whose service manager the unit is.
+    UserService { user: String, service: String },
+    /// No restart of a service would start it again, as with a job of cron.
+    Program,
+}
+
+impl StaleProcess {
+    /// Returns the unit that is restarted for the process. A user's is named `alice/web.service`.
+    #[must_use]
+    pub fn unit_to_restart(&self) -> Option<String> {
+        match &self.role {
+            ProcessRole::Member => self.unit.clone(),
+            ProcessRole::UserService { user, service } => Some(format!("{user}/{service}")),
+            ProcessRole::Program => None,
+        }
+    }
+}
+
+/// Returns the user and the service in a name from [`StaleProcess::unit_to_restart`], if it is a user's.
+#[must_use]
+pub fn split_user_service(name: &str) -> Option<(&str, &str)> {
+    name.split_once('/')
 }
 
 /// The result of scanning all processes for replaced files.
@@ -57,6 +90,8 @@ pub struct ServiceRestartFacts {
     pub outdated: bool,
     /// Whether a stop leaves all processes but the main one running (`KillMode=process`).
     pub spares_children: bool,
+    /// 0 if the service has no main process.
+    pub main_pid: u32,
 }
 
 /// Why a service cannot be restarted.
@@ -111,12 +146,14 @@ pub struct StaleRestartRules {
     /// Units in `workloads.ignore`. They are neither restored nor verified, so they are not
     /// restarted either.
     pub ignore: Vec<String>,
+    /// The users whose services are restarted too (`workloads.users`).
+    pub users: Vec<String>,
 }
 
 /// A unit whose processes use replaced files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaleUnit {
-    /// The unit's name, such as `web.service`, or the process name for processes outside any unit.
+    /// The unit's name, such as `web.service` or `alice/web.service`, or else the name of the process.
     pub name: String,
     /// The PIDs of the unit's stale processes.
     pub processes: Vec<u32>,
@@ -148,9 +185,30 @@ pub struct StaleUnitsReport {
 }
 
 impl StaleUnitsReport {
-    /// Returns the names of the units for which `action` was chosen.
+    /// Returns the names of the system units for which `action` was chosen.
     pub fn units_with_action(&self, action: StaleUnitAction) -> impl Iterator<Item = &str> {
-        self.units.iter().filter(move |unit| unit.action == action).map(|unit| unit.name.as_str())
+        let units = self.units.iter().filter(move |unit| unit.action == action);
+        units.map(|unit| unit.name.as_str()).filter(|name| split_user_service(name).is_none())
+    }
+
+    /// Returns the users' services that are to be restarted, by user.
+    #[must_use]
+    pub fn user_services_to_restart(&self) -> BTreeMap<String, Vec<String>> {
+        let mut by_user = BTreeMap::<_, Vec<_>>::new();
+        let due = self.units.iter().filter(|unit| unit.action == StaleUnitAction::Restart);
+        for (user, service) in due.filter_map(|unit| split_user_service(&unit.name)) {
+            by_user.entry(user.to_owned()).or_default().push(service.to_owned());
+        }
+        by_user
+    }
+
+    /// Leaves the units in `reasons` running, if they were to be restarted.
+    pub fn skip_restarts(&mut self, mut reasons: BTreeMap<String, String>) {
+        for unit in self.units.iter_mut().filter(|unit| unit.action == StaleUnitAction::Restart) {
+            if let Some(why) = reasons.remove(&unit.name) {
+                (unit.action, unit.why) = (StaleUnitAction::Leave, why);
+            }
+        }
     }
 
     /// Leaves the units in `failures` running, because they would not start again. `failures` has
@@ -197,8 +255,7 @@ impl StaleUnitsReport {
             Verdict::new(VerdictCode::StaleReboot, format!("{text}: {names}"))
         });
         let left = join(names_with_reasons(StaleUnitAction::Leave)).map(|names| {
-            let text =
-                "these services or processes still use replaced files, and will not be restarted";
+            let text = "left running with replaced files";
             Verdict::new(VerdictCode::StaleLeft, format!("{text}: {names}"))
         });
         let done = join(self.restarted.clone()).map(|names| {
@@ -221,15 +278,20 @@ pub fn classify_stale_units(
 ) -> StaleUnitsReport {
     let mut units: BTreeMap<(String, bool), StaleUnit> = BTreeMap::new();
     for process in &scan.stale {
-        let (name, has_unit) = match &process.unit {
-            Some(unit) => (unit.clone(), true),
-            None => (process.name.clone(), false),
-        };
-        let unit = units.entry((name.clone(), has_unit)).or_insert_with(|| {
-            let (action, why) = if has_unit {
-                choose_stale_unit_action(&name, facts.get(&name), rules, restarted)
-            } else {
-                (StaleUnitAction::Leave, "it belongs to no unit".to_owned())
+        let own = process.unit_to_restart();
+        let name = own.clone().unwrap_or_else(|| process.name.clone());
+        let unit = units.entry((name.clone(), own.is_some())).or_insert_with(|| {
+            let (action, why) = match (&process.role, &process.unit) {
+                (_, None) => (StaleUnitAction::Leave, "it belongs to no unit".to_owned()),
+                (ProcessRole::Member, _) => {
+                    choose_stale_unit_action(&name, facts.get(&name), rules, restarted)
+                }
+                (ProcessRole::UserService { user, service }, _) => {
+                    choose_user_service_action(user, service, rules, restarted.contains(&name))
+                }
+                (ProcessRole::Program, Some(unit)) => {
+                    (StaleUnitAction::Leave, format!("a restart of {unit} would not renew it"))
+                }
             };
             StaleUnit { name, processes: Vec::new(), files: Vec::new(), action, why }
         });
@@ -244,6 +306,26 @@ pub fn classify_stale_units(
         hidden: scan.inaccessible,
         restarted,
         reboot_kind: None,
+    }
+}
+
+/// Only the user's own manager has the facts that may still keep the service from a restart. A user's service never
+/// causes a reboot.
+fn choose_user_service_action(
+    user: &str,
+    service: &str,
+    rules: &StaleRestartRules,
+    is_restarted: bool,
+) -> (StaleUnitAction, String) {
+    if !matches_any_glob(&rules.users, user) {
+        return (StaleUnitAction::Leave, "its user is not in workloads.users".to_owned());
+    }
+    let facts =
+        ServiceRestartFacts { load_state: "loaded".to_owned(), ..ServiceRestartFacts::default() };
+    let restarted = Vec::from_iter(is_restarted.then(|| service.to_owned()));
+    match choose_stale_unit_action(service, Some(&facts), rules, &restarted) {
+        (StaleUnitAction::Restart, why) => (StaleUnitAction::Restart, why),
+        (_, why) => (StaleUnitAction::Leave, why),
     }
 }
 
@@ -306,256 +388,4 @@ fn stale_unit_action_in_auto_mode(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sample_restart_rules() -> StaleRestartRules {
-        let patterns = |list: &[&str]| list.iter().map(|w| (*w).to_owned()).collect();
-        StaleRestartRules {
-            mode: StaleRestartMode::Auto,
-            never: patterns(&["sql*"]),
-            by_reboot: patterns(&["mail.service"]),
-            ignore: patterns(&["scratch.service"]),
-        }
-    }
-
-    #[test]
-    fn misconfigured_service_is_neither_restarted_nor_a_reason_to_reboot() {
-        let names = ["mail.service", "other.service", "web.service"];
-        let stale = names.map(|name| sample_stale_process(7, Some(name), "/lib/a")).to_vec();
-        let facts = names.map(|name| (name.to_owned(), loaded_service_facts())).into();
-        let scan = StaleProcessScan { stale, ..StaleProcessScan::default() };
-        let mut report = classify_stale_units(&scan, &facts, &sample_restart_rules(), &[]);
-        let failures = [names[0], names[2]].map(|name| (name.to_owned(), "no key".to_owned()));
-        report.skip_restart_of_misconfigured(&failures.into());
-        assert!(report.reboot_reasons().is_empty());
-        assert_eq!(
-            report.units_with_action(StaleUnitAction::Restart).collect::<Vec<_>>(),
-            [names[1]]
-        );
-        assert_eq!(report.units[2].why, "its configuration test fails: no key");
-    }
-
-    fn loaded_service_facts() -> ServiceRestartFacts {
-        ServiceRestartFacts {
-            load_state: "loaded".into(),
-            service_type: "simple".into(),
-            ..ServiceRestartFacts::default()
-        }
-    }
-
-    fn service_facts_with_obstacle(obstacle: ServiceRestartObstacle) -> ServiceRestartFacts {
-        ServiceRestartFacts { obstacle: Some(obstacle), ..loaded_service_facts() }
-    }
-
-    fn sample_stale_process(pid: u32, unit: Option<&str>, file: &str) -> StaleProcess {
-        StaleProcess {
-            pid,
-            name: "proc".into(),
-            unit: unit.map(str::to_owned),
-            files: vec![file.into()],
-        }
-    }
-
-    fn classify_one_stale_unit(
-        name: &str,
-        facts: Option<ServiceRestartFacts>,
-        rules: &StaleRestartRules,
-        restarted: &[String],
-    ) -> StaleUnit {
-        let scan = StaleProcessScan {
-            stale: vec![sample_stale_process(7, Some(name), "/lib/a")],
-            ..StaleProcessScan::default()
-        };
-        let facts = facts.map(|facts| (name.to_owned(), facts)).into_iter().collect();
-        classify_stale_units(&scan, &facts, rules, restarted).units.remove(0)
-    }
-
-    #[test]
-    fn action_is_chosen_by_unit_name() {
-        use StaleUnitAction::{Leave, Reboot, Reexecute, Restart};
-        for (name, expected) in [
-            ("web.service", Restart),
-            ("ssh.service", Restart),
-            ("etcd.service", Restart),
-            ("systemd-journald.service", Restart),
-            ("systemd-networkd.service", Restart),
-            ("lockkeeperd.service", Restart),
-            ("lockkeeper-hub.service", Restart),
-            ("init.scope", Reexecute),
-            ("dbus.service", Reboot),
-            ("dbus-broker.service", Reboot),
-            ("systemd-logind.service", Reboot),
-            ("docker.service", Reboot),
-            ("snap.docker.dockerd.service", Reboot),
-            ("containerd.service", Reboot),
-            ("podman.service", Reboot),
-            ("libpod-conmon-0123.scope", Reboot),
-            ("systemd-nspawn@db.service", Reboot),
-            ("gdm.service", Reboot),
-            ("NetworkManager.service", Reboot),
-            ("libvirtd.service", Reboot),
-            ("virtqemud.service", Reboot),
-            ("incus.service", Reboot),
-            ("qemu-guest-agent.service", Restart),
-            ("virtualbox-guest-utils.service", Restart),
-            ("open-vm-tools.service", Restart),
-            ("ModemManager.service", Restart),
-            ("multipathd.service", Restart),
-            ("iscsid.service", Reboot),
-            ("incus-agent.service", Leave),
-            ("lxd-agent.service", Leave),
-            ("mail.service", Reboot),
-            ("sql-1.service", Leave),
-            ("scratch.service", Leave),
-            ("session-3.scope", Leave),
-            ("user@1000.service", Leave),
-            ("run-u7.scope", Leave),
-            ("getty@tty1.service", Leave),
-            ("apt-daily-upgrade.service", Leave),
-            ("lockkeeper-executor.service", Leave),
-            ("lockkeeper-apply-0123456789ab.service", Leave),
-        ] {
-            let unit = classify_one_stale_unit(
-                name,
-                Some(loaded_service_facts()),
-                &sample_restart_rules(),
-                &[],
-            );
-            assert_eq!(unit.action, expected, "{unit:?}");
-            assert_eq!(unit.why.is_empty(), matches!(expected, Restart | Reexecute), "{unit:?}");
-        }
-    }
-
-    #[test]
-    fn systemd_properties_determine_which_units_cannot_be_restarted() {
-        for (facts, expected, why) in [
-            (None, StaleUnitAction::Leave, "does not know"),
-            (
-                Some(service_facts_with_obstacle(ServiceRestartObstacle::TimerJob)),
-                StaleUnitAction::Leave,
-                "timer",
-            ),
-            (
-                Some(ServiceRestartFacts {
-                    load_state: "not-found".into(),
-                    ..loaded_service_facts()
-                }),
-                StaleUnitAction::Leave,
-                "gone",
-            ),
-            (
-                Some(ServiceRestartFacts { load_state: "masked".into(), ..loaded_service_facts() }),
-                StaleUnitAction::Leave,
-                "masked",
-            ),
-            (
-                Some(ServiceRestartFacts {
-                    load_state: "bad-setting".into(),
-                    ..loaded_service_facts()
-                }),
-                StaleUnitAction::Leave,
-                "cannot be loaded",
-            ),
-            (
-                Some(service_facts_with_obstacle(ServiceRestartObstacle::Transient)),
-                StaleUnitAction::Leave,
-                "transient",
-            ),
-            (
-                Some(ServiceRestartFacts {
-                    service_type: "oneshot".into(),
-                    ..loaded_service_facts()
-                }),
-                StaleUnitAction::Leave,
-                "exits",
-            ),
-            (
-                Some(service_facts_with_obstacle(ServiceRestartObstacle::PerConnection)),
-                StaleUnitAction::Leave,
-                "connection",
-            ),
-            (
-                Some(service_facts_with_obstacle(ServiceRestartObstacle::RefusesManualRestart)),
-                StaleUnitAction::Reboot,
-                "refuses",
-            ),
-        ] {
-            let unit = classify_one_stale_unit("web.service", facts, &sample_restart_rules(), &[]);
-            assert_eq!(unit.action, expected, "{unit:?}");
-            assert!(unit.why.contains(why), "{unit:?}");
-        }
-    }
-
-    #[test]
-    fn nothing_is_restarted_twice_for_one_update() {
-        let restarted = ["web.service".to_owned(), SYSTEMD_MANAGER_UNIT.to_owned()];
-        let web = classify_one_stale_unit(
-            "web.service",
-            Some(loaded_service_facts()),
-            &sample_restart_rules(),
-            &restarted,
-        );
-        assert_eq!(web.action, StaleUnitAction::Leave);
-        let manager = classify_one_stale_unit(
-            SYSTEMD_MANAGER_UNIT,
-            None,
-            &sample_restart_rules(),
-            &restarted,
-        );
-        assert_eq!(manager.action, StaleUnitAction::Reboot);
-    }
-
-    #[test]
-    fn list_mode_causes_no_restart_and_no_reboot() {
-        let rules = StaleRestartRules { mode: StaleRestartMode::List, ..sample_restart_rules() };
-        for name in ["web.service", "dbus.service", SYSTEMD_MANAGER_UNIT, "mail.service"] {
-            let unit = classify_one_stale_unit(name, Some(loaded_service_facts()), &rules, &[]);
-            assert_eq!(unit.action, StaleUnitAction::Leave, "{unit:?}");
-            assert!(unit.why.contains("services.restart"), "{unit:?}");
-        }
-    }
-
-    #[test]
-    fn processes_are_grouped_by_unit_and_those_without_a_unit_are_listed_separately() {
-        let stale = vec![
-            sample_stale_process(7, Some("web.service"), "/lib/a"),
-            sample_stale_process(9, None, "/lib/a"),
-            sample_stale_process(8, Some("web.service"), "/lib/a"),
-            sample_stale_process(10, Some("web.service"), "/lib/b"),
-            sample_stale_process(11, Some("dbus.service"), "/lib/b"),
-        ];
-        let scan = StaleProcessScan { stale, inspected: 40, in_other_root: 3, inaccessible: 1 };
-        let facts = [("web.service".to_owned(), loaded_service_facts())].into();
-        let report = classify_stale_units(&scan, &facts, &sample_restart_rules(), &[]);
-        let names: Vec<&str> = report.units.iter().map(|unit| unit.name.as_str()).collect();
-        assert_eq!(names, ["dbus.service", "proc", "web.service"]);
-        assert_eq!(report.units[2].processes, [7, 8, 10]);
-        assert_eq!(report.units[2].files, ["/lib/a", "/lib/b"]);
-        assert_eq!(report.units[1].action, StaleUnitAction::Leave);
-        assert_eq!((report.elsewhere, report.hidden), (3, 1));
-        assert_eq!(report.reboot_reasons(), ["dbus.service still uses files that were replaced"]);
-        assert_eq!(
-            report.units_with_action(StaleUnitAction::Restart).collect::<Vec<_>>(),
-            ["web.service"]
-        );
-        let texts: Vec<String> =
-            report.verdicts().into_iter().map(|verdict| verdict.text.into()).collect();
-        assert_eq!(
-            texts,
-            [
-                "these services still use replaced files, and will be restarted with the next update: web.service",
-                "these services still use replaced files, and need a reboot: dbus.service (a restart would \
-                    disconnect all D-Bus clients)",
-                "these services or processes still use replaced files, and will not be restarted: proc (it belongs to no unit)",
-            ]
-        );
-        let done = classify_stale_units(
-            &StaleProcessScan::default(),
-            &facts,
-            &sample_restart_rules(),
-            &["web.service".to_owned()],
-        );
-        assert_eq!(done.verdicts()[0].text, "restarted for the last update: web.service");
-    }
-}
+mod tests;

@@ -82,7 +82,8 @@ const UNITS_NEEDING_REBOOT: [(&str, &[&str]); 7] = [
 
 /// Units that are left alone because they belong to a user, exit by themselves or cannot be
 /// restarted; grouped by reason.
-const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 4] = [
+const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 5] = [
+    ("a restart would run /etc/rc.local again", &["rc-local.service"]),
     ("it belongs to a user, who must log in again", &["session-*.scope", "user@*", "user-*"]),
     (
         "a user may be logged in through it",
@@ -92,11 +93,8 @@ const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 4] = [
         "it exits by itself",
         &[
             "apt-daily*.service",
-            "unattended-upgrades.service",
-            "packagekit.service",
             "cron-*.service",
             "cloud-*.service",
-            "rc-local.service",
             "rescue.service",
             "emergency.service",
             "lockkeeper-executor.service",
@@ -111,6 +109,12 @@ const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 4] = [
 #[must_use]
 pub fn hosts_other_workloads(name: &str) -> bool {
     matches!(find_builtin_restart_exception(name), Some((StaleUnitAction::Reboot, _)))
+}
+
+/// Returns whether the unit starts jobs that it neither stops nor starts again when it is restarted.
+#[must_use]
+pub fn starts_jobs(name: &str) -> bool {
+    ["atd.service", "cron.service", "crond.service"].contains(&name)
 }
 
 /// Returns the action and its reason if the unit is on one of the built-in lists.
