@@ -78,6 +78,17 @@ pub enum Claim {
     Counted,
 }
 
+/// The work that waits while a machine has the condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// The next cycle, whatever it is for.
+    Cycle,
+    /// Some updates, which are kept back.
+    Updates,
+    /// A fix that needs a reboot.
+    Reboot,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     pub level: Level,
@@ -88,13 +99,22 @@ pub struct Condition {
     pub rules_out: &'static [Claim],
     /// It often follows from another condition of the same machine, and is then told as a part of that.
     pub may_follow: bool,
+    /// It explains why this work is overdue.
+    pub holds_up: Option<Work>,
 }
 
 impl Condition {
     pub(crate) const fn new(level: Level, label: &'static str) -> Self {
-        let ending =
-            Ending::Person("Repair that, and the updates go on. To try at once", "rebootctl check");
-        Self { level, label, subject: Subject::Machine, ending, rules_out: &[], may_follow: false }
+        let ending = Ending::Person("Once that is repaired", "rebootctl check");
+        Self {
+            level,
+            label,
+            subject: Subject::Machine,
+            ending,
+            rules_out: &[],
+            may_follow: false,
+            holds_up: None,
+        }
     }
 
     /// Returns the label as the start of a headline.
@@ -118,6 +138,10 @@ impl Condition {
 
     pub(crate) const fn not(self, rules_out: &'static [Claim]) -> Self {
         Self { rules_out, ..self }
+    }
+
+    pub(crate) const fn holding(self, work: Work) -> Self {
+        Self { holds_up: Some(work), ..self }
     }
 
     pub(crate) const fn following(self) -> Self {

@@ -56,8 +56,7 @@ problem_kinds! {
     Halted = "halted", Notice, "halted", about(Subject::Fleet);
     RolledBack = "rolled-back", Stuck, "rolled back";
     Quarantined = "quarantined", Notice, "quarantined", about(Subject::Fleet);
-    SecurityOverdue = "security-overdue", Urgent, "security updates overdue", following(),
-        run("To install them now", "rebootctl apply");
+    SecurityOverdue = "security-overdue", Urgent, "security updates overdue", following();
     Unchecked = "unchecked", Urgent, "no successful check", following();
     Clock = "clock", Notice, "wrong clock", run("To set the clock", "timedatectl set-ntp true");
     SecurityKeptBack = "security-kept-back", Risk, "security updates kept back";
@@ -66,8 +65,7 @@ problem_kinds! {
     NoChannel = "no-channel", Notice, "no channel",
         run("With the address and the fingerprint from the channel's publisher",
             "rebootctl join --channel NAME --channel-url URL --channel-root FINGERPRINT");
-    UpdateOverdue =  "update-overdue", Notice, "updates overdue", following(),
-        run("To install them now", "rebootctl apply");
+    UpdateOverdue =  "update-overdue", Notice, "updates overdue", following();
     NotReporting = "not-reporting", Notice, "not reporting", about(Subject::Fleet);
 }
 
@@ -77,6 +75,12 @@ impl ProblemKind {
     #[must_use]
     pub const fn is_outage(self) -> bool {
         matches!(self, Self::Down | Self::NotBack | Self::ScriptStalled)
+    }
+
+    /// Returns whether a machine with this problem begins no further update.
+    #[must_use]
+    pub const fn stops_updates(self) -> bool {
+        self.is_outage() || matches!(self, Self::FailedLater | Self::Halted | Self::RolledBack)
     }
 
     /// Returns whether the problem always sets off the dead man's switch.

@@ -8,6 +8,7 @@ use crate::{
         Claim::{Counted, Patched, UpToDate},
         Condition, Level,
         Subject::Channel,
+        Work::{Cycle, Reboot, Updates},
     },
     problems::ProblemKind,
 };
@@ -76,15 +77,17 @@ verdict_codes! {
     /// `check.interval` and at most four hours. `rebootctl check` checks at once.
     CheckFailed = "check-failed", Lapse, "the check for updates fails", not(&[Counted]);
     /// An update could not be downloaded or verified. The next check tries again.
-    StageFailed = "stage-failed", Transient, "the download fails";
+    StageFailed = "stage-failed", Transient, "the download fails", holding(Cycle);
     /// The connection is metered, or NetworkManager does not respond, and `download.on_metered` is
     /// `"wait"`. So nothing is checked or staged. lockkeeper retries every five minutes, or every
     /// `check.interval` if that is less.
-    Metered = "metered", Transient, "on a metered connection", not(&[Counted]);
+    Metered = "metered", Transient, "on a metered connection", not(&[Counted]),
+        run("Use another connection, or change download.on_metered. To apply that", "systemctl reload lockkeeperd"),
+        holding(Cycle);
     /// The available update failed on this machine before. To try it again, run `rebootctl allow` with
     /// the plan's first digits.
     Denied = "denied", Stuck, "its update has failed",
-        run("To see how to try it again", "rebootctl explain");
+        run("To see how to try it again", "rebootctl explain"), holding(Cycle);
     /// An update is kept back, because its version is in the [quarantine](quarantine.md).
     /// Everything else is installed. The text says who has put it there, why, and how to lift that.
     Quarantined: Quarantined = "quarantined", Notice, "skipping a bad version",
@@ -108,10 +111,11 @@ verdict_codes! {
     /// refused it, [container images](container-images.md) or [snaps](snaps.md) cannot be
     /// installed, no [canary](canaries.md) has the package, a service is starting without a time
     /// limit, or the version failed here before lockkeeper 0.3.
-    UpdateWaits = "update-waits", Stuck, "an update needs you";
+    UpdateWaits = "update-waits", Stuck, "an update needs you", holding(Updates);
     /// The agent cannot write its state. The machine stays as it is, and nothing begins until there
     /// is space.
-    DiskFull = "disk-full", Stuck, "disk full", not(&[Counted]);
+    DiskFull = "disk-full", Stuck, "disk full", not(&[Counted]),
+        run("Once there is room", "rebootctl check"), holding(Cycle);
     /// A newer version exists, but the group in `canary.follow` has not verified it, it has not
     /// passed `canary.soak`, or that group is halted. `rebootctl plan` lists all such packages.
     CanaryWaits = "canary-waits", Normal, "waiting for the canaries";
@@ -125,10 +129,13 @@ verdict_codes! {
         not(&[UpToDate, Counted]);
     /// No machine of the group in `canary.follow` reports, so no new version will be verified. The
     /// canaries are gone, or the name is wrong.
-    CanarySilent = "canary-silent", Warning, "no canary reports";
+    CanarySilent = "canary-silent", Warning, "no canary reports",
+        run("Start a canary, or correct canary.follow. To apply that", "systemctl reload lockkeeperd"),
+        holding(Updates);
     /// An update [does not fit on the disk](small-servers.md#batches), or not even a check does. The
     /// updates that fit are installed. The text says on which file system, and how much must be free.
-    NoRoom = "no-room", Stuck, "no room for an update";
+    NoRoom = "no-room", Stuck, "no room for an update",
+        run("Once there is room", "rebootctl check"), holding(Updates);
     /// Packages of the staged update [cannot be rolled back](rollback.md#a-package-cannot-be-saved),
     /// for example because the disk has no room to save them. It is installed anyway.
     NoRollback = "no-rollback", Warning, "no rollback",
@@ -144,25 +151,27 @@ verdict_codes! {
     ReportFailed = "report-failed", Warning, "cannot report to the fleet";
     /// A security update is kept back: it is on hold or pinned, would remove another package, or
     /// has an unavailable dependency. The text says which and why.
-    SecurityWaits: SecurityKeptBack = "security-waits", Risk, "security updates kept back";
+    SecurityWaits: SecurityKeptBack = "security-waits", Risk, "security updates kept back",
+        run("To see what keeps them back", "rebootctl plan"), holding(Updates);
     /// dpkg was interrupted, or a package's script fails. The text names the packages, and the
     /// command to run. Updates complete them first, if possible; other reboots wait. Packages that
     /// were already broken at the last boot block nothing, unless they are kernels.
     PackagesBroken = "packages-broken", Warning, "packages broken",
-        run("Repair what the script reports. To complete the packages", "dpkg --configure -a; apt-get --fix-broken install");
+        run("Repair what the script reports. To complete the packages", "dpkg --configure -a; apt-get --fix-broken install"),
+        holding(Cycle);
     /// This machine is being upgraded to another distribution release, or its sources name one.
     /// Nothing of that release is installed until you run `rebootctl allow` with its codename, to
     /// confirm that the upgrade is complete. See
     /// [packages](packages.md#an-upgrade-to-the-next-release).
     NewRelease = "new-release", Stuck, "a release upgrade is under way",
-        not(&[UpToDate, Counted]);
+        not(&[UpToDate, Counted]), holding(Updates);
     /// A reboot is needed, and waits for [its own times](reboots.md#when-the-machine-reboots), for
     /// you, or for the end of [Livepatch](kernels.md#livepatch)'s cover.
     RebootPending = "reboot-pending", Note, "reboot pending",
         run("To reboot in its turn, with health checks", "rebootctl reboot --now");
     /// A reboot has been pending for longer than `reboot.overdue_after`. Run `rebootctl reboot`.
-    RebootOverdue = "reboot-overdue", Stuck, "reboot overdue",
-        run("To reboot in its turn, with health checks", "rebootctl reboot --now");
+    RebootOverdue = "reboot-overdue", Stuck, "reboot overdue", following(),
+        run("To reboot in its turn, with health checks", "rebootctl reboot --now"), holding(Reboot);
     /// lockkeeper cannot tell whether a reboot is needed, so it does not reboot.
     RebootUnknown = "reboot-unknown", Stuck, "unknown whether to reboot", not(&[Patched]);
     /// The machine was rebooted for these reasons, but they are still there. There is no second
@@ -182,10 +191,11 @@ verdict_codes! {
     /// A running service [would not start again](restarts.md#configuration-tests); the text quotes
     /// its configuration test. It is not restarted, and its updates and all reboots wait. Fix the
     /// configuration, or add `config UNIT` to `verify.ignore`.
-    ConfigTestFailed = "config-test-failed", Stuck, "config test failed";
+    ConfigTestFailed = "config-test-failed", Stuck, "config test failed", holding(Cycle);
     /// The next kernel [would not boot](kernels.md#checks-before-the-reboot), so reboots wait. The
     /// text says what it lacks, or who has quarantined it.
-    KernelNotReady = "kernel-not-ready", Stuck, "kernel not ready", not(&[UpToDate]);
+    KernelNotReady = "kernel-not-ready", Stuck, "kernel not ready", not(&[UpToDate]),
+        holding(Cycle);
     /// The boot loader is [pinned](kernels.md#the-pin) to the running kernel until lockkeeper has
     /// tried the new one.
     KernelPinned = "kernel-pinned", Note, "kernel pinned", not(&[UpToDate]),
@@ -193,7 +203,7 @@ verdict_codes! {
     /// A kernel has [failed its trial](kernels.md#when-the-kernel-fails) and is still installed, so
     /// the pin stays.
     KernelFailed = "kernel-failed", Warning, "kernel failed", not(&[UpToDate]),
-        ends("a newer kernel gets its own trial when it appears");
+        ends("a newer kernel gets its own trial when it appears"), holding(Reboot);
     /// A new kernel would [get no trial boot](kernels.md#where-there-is-no-trial) here. The text
     /// says why.
     NoKernelTrial = "no-kernel-trial", Note, "no kernel trial",
@@ -225,7 +235,8 @@ verdict_codes! {
     /// text says why. If the archives have dropped them, publish a release with
     /// [`--keep-packages`](channels.md#where-packages-come-from).
     ReleaseIncomplete = "release-incomplete", Stuck, "release incomplete", not(&[UpToDate]),
-        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan"),
+        holding(Updates);
     /// This machine runs a [recalled](rollouts.md) release and cannot leave it, or some packages
     /// stay as that release has left them.
     ReleaseRecalled = "release-recalled", Stuck, "release recalled", not(&[UpToDate]),
@@ -233,11 +244,13 @@ verdict_codes! {
     /// Updates wait, and no release will bring them: the channel has none, or the newer ones have
     /// no set for this system or a condition that it does not meet.
     ReleaseBlocked = "release-blocked", Warning, "release blocked", not(&[UpToDate]),
-        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan"),
+        holding(Updates);
     /// Installed packages that the release does not list have updates. A channel's timer adds
     /// them to its next release. Without one, add a set from such a machine.
     NotInRelease = "not-in-release", Warning, "not in release", not(&[UpToDate]),
-        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan"),
+        holding(Updates);
     /// A [signature](publishing.md#keys-and-signatures) of the channel that this machine follows or
     /// publishes is in the last third of its lifetime.
     ChannelExpires: Signatures = "channel-expires", Notice, "channel must be signed again",
@@ -245,7 +258,8 @@ verdict_codes! {
     /// The channel's signatures have expired, so nothing is installed.
     ChannelExpired: Signatures = "channel-expired", Urgent, "channel must be signed again",
         not(&[UpToDate]),
-        about(Channel), run("To sign it again, before you publish it", "rebootctl channel refresh");
+        about(Channel), run("To sign it again, before you publish it", "rebootctl channel refresh"),
+        holding(Updates);
     /// This machine publishes [channels that run by themselves](publishing.md#when-a-release-waits). A
     /// release is not promoted yet, or a version is left out, and the text says why.
     ChannelWaits = "channel-waits", Normal, "a release waits";
@@ -256,13 +270,14 @@ verdict_codes! {
         run("Repair that. To try again at once", "systemctl start --all 'lockkeeper-channel@*.service'");
     /// The channel gets no more releases. Change `channel.name`.
     ChannelEnded = "channel-ended", Stuck, "channel ended", not(&[UpToDate]),
-        run("Change channel.name. To apply that", "systemctl reload lockkeeperd");
+        run("Change channel.name. To apply that", "systemctl reload lockkeeperd"), holding(Updates);
     /// The channel has a new name. The old one keeps working.
     ChannelRenamed = "channel-renamed", Note, "channel renamed",
         run("Change channel.name. To apply that", "systemctl reload lockkeeperd");
     /// The channel cannot be read or verified; the text names the file and the likely cause. The
     /// last verified metadata applies until it expires. After that, nothing is installed.
-    ChannelProblem = "channel-problem", Warning, "channel problem", not(&[UpToDate]);
+    ChannelProblem = "channel-problem", Warning, "channel problem", not(&[UpToDate]),
+        holding(Updates);
     /// The configuration files are not in effect: they have errors, were changed without `systemctl
     /// reload lockkeeperd`, or name another lock while this machine still has a slot of the old
     /// one. Or the machine cannot read or store a [shared setting](schedules.md#changing-a-value).
@@ -311,70 +326,84 @@ verdict_codes! {
     /// most ten minutes after the boot.
     ClockUnset = "clock-unset", Normal, "clock unset";
     /// A process holds a shutdown inhibitor, or the reboot was refused; the text says why.
-    Inhibited = "inhibited", Transient, "shutdown is inhibited";
+    Inhibited = "inhibited", Transient, "shutdown is inhibited",
+        run("End what inhibits it. To update now", "rebootctl apply"),
+        holding(Cycle);
     /// A user is logged in, and `blockers.users` is `"wait"`.
-    UsersLoggedIn = "users-logged-in", Transient, "users logged in";
+    UsersLoggedIn = "users-logged-in", Transient, "users logged in",
+        run("To go on although they are logged in", "rebootctl apply"), holding(Cycle);
     /// A job (such as a backup) or a Compose deployment is running, or a service is still starting.
     /// The text says which, and how long lockkeeper waits for it.
-    AtWork = "at-work", Transient, "waiting for a job";
+    AtWork = "at-work", Transient, "waiting for a job",
+        run("End it if it hangs. To update now", "rebootctl apply"), holding(Cycle);
     /// A unit in `blockers.units` is running.
-    UnitRunning = "unit-running", Transient, "waiting for a unit";
+    UnitRunning = "unit-running", Transient, "waiting for a unit",
+        run("Stop it, or change blockers.units. To update now", "rebootctl apply"), holding(Cycle);
     /// An image is being tried by hand (`rebootctl slots`): the next boot will start it, or it is
     /// running but not confirmed yet. A reboot by lockkeeper would interfere.
-    ImageTried = "image-tried", Transient, "image tried";
+    ImageTried = "image-tried", Transient, "image tried",
+        run("Reboot to leave the image. To keep it", "rebootctl slots confirm"), holding(Cycle);
     /// The staged update would be refused: its release was recalled or failed here, its channel has
     /// expired or cannot be read, the clock has jumped backwards, or other rules have chosen it. The
     /// machine is not drained for it, and the next successful check replaces it.
-    PlanRefused = "plan-refused", Transient, "plan refused";
+    PlanRefused = "plan-refused", Transient, "plan refused", holding(Cycle);
     /// There is [too little memory](small-servers.md#memory) to install the update without the risk
     /// that the kernel kills a service. It begins as soon as there is enough.
     LowMemory = "low-memory", Stuck, "too little memory",
-        run("Add swap, or stop a service; `rebootctl doctor` helps. To see the largest", "ps -eo rss,unit,comm --sort=-rss | head");
+        run("Add swap, or stop a service; `rebootctl doctor` helps. To update now", "rebootctl apply"),
+        holding(Cycle);
     /// The machine runs on battery, and `blockers.battery` is `"wait"`.
-    OnBattery = "on-battery", Transient, "on battery";
+    OnBattery = "on-battery", Transient, "on battery",
+        run("Connect the power. To update now", "rebootctl apply"), holding(Cycle);
     /// Alerts fire at `blockers.alerts_url`.
-    AlertsFiring = "alerts-firing", Transient, "alerts firing";
+    AlertsFiring = "alerts-firing", Transient, "alerts firing",
+        run("End or silence them. To update now", "rebootctl apply"), holding(Cycle);
     /// Another program is installing or removing packages. The text names it and its process.
     /// lockkeeper waits for it.
-    PackagesAtWork = "packages-at-work", Transient, "waiting for another installation";
+    PackagesAtWork = "packages-at-work", Transient, "waiting for another installation",
+        run("End it if it hangs. To update now", "rebootctl apply"), holding(Cycle);
     /// Another program changed packages in the last five minutes, and may continue. A reboot that
     /// is needed only for packages waits.
-    PackagesChanged = "packages-changed", Transient, "packages changed";
+    PackagesChanged = "packages-changed", Transient, "packages changed",
+        run("To reboot without waiting", "rebootctl reboot --now"), holding(Cycle);
     /// The machine was rebooted within the last hour, and no update was installed since. The next
     /// reboot waits until the hour is over. To reboot at once, run `rebootctl reboot`.
     RebootTooSoon = "reboot-too-soon", Normal, "reboot too soon";
     /// There were three reboots without an update in between, and something requires another one.
     /// Find out what it is, then run `rebootctl reboot`.
     RebootLimit = "reboot-limit", Stuck, "reboot limit",
-        run("Find out what keeps requesting reboots. To reboot once more", "rebootctl reboot");
+        run("Find out what keeps requesting reboots. To reboot once more", "rebootctl reboot"),
+        holding(Cycle);
     /// An administrator has cancelled the update (`rebootctl cancel`) before anything was changed.
     /// The next one can begin an hour later, or with `rebootctl reboot`.
     CalledOff = "called-off", Normal, "called off";
     /// A member of etcd runs on this machine, and another one is not healthy, or too few would be
     /// left. `rebootctl doctor` says what to do.
-    QuorumAtRisk = "quorum-at-risk", Transient, "quorum at risk";
+    QuorumAtRisk = "quorum-at-risk", Transient, "quorum at risk",
+        run("To see how to repair etcd", "rebootctl doctor"), holding(Cycle);
     /// Other machines of the group are [out of service](lock.md#machines-that-are-out-of-service), and
     /// too few would be left, or one of them goes first. The text names the command that ends the wait.
-    GroupDegraded = "group-degraded", Stuck, "waiting for a machine that is down", following();
+    GroupDegraded = "group-degraded", Stuck, "waiting for a machine that is down", following(),
+        holding(Cycle);
     /// Another machine is the [first to try](quarantine.md#one-first-trial) a version that this one needs.
-    FirstUse = "first-trial", Transient, "waiting for the first trial", following();
+    FirstUse = "first-trial", Transient, "waiting for the first trial", following(), holding(Cycle);
     /// lockkeeper cannot tell whether there is a blocker, so it does not begin.
-    ProbeUnknown = "probe-unknown", Stuck, "cannot check for blockers";
+    ProbeUnknown = "probe-unknown", Stuck, "cannot check for blockers", holding(Cycle);
     /// The server is not a usable lock store, or it refuses this machine. lockkeeper retries after
     /// half a minute.
-    LockStoreUnusable = "lock-store-unusable", Stuck, "cannot use the lock";
+    LockStoreUnusable = "lock-store-unusable", Stuck, "cannot use the lock", holding(Cycle);
     /// The machine could not be drained. It released its slot before anything was changed. It tries
     /// again [less and less often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
-    DrainFailed = "drain-failed", Stuck, "drain failed";
+    DrainFailed = "drain-failed", Stuck, "drain failed", holding(Cycle);
     /// lockkeeper could not record what is running, or a [check](health.md) cannot be run.
     /// Nothing was changed. If the machine was drained, it tries again [less and less
     /// often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
-    RecordFailed = "record-failed", Stuck, "record failed";
+    RecordFailed = "record-failed", Stuck, "record failed", holding(Cycle);
     /// A [hook](hooks.md) has failed, or could not be run; the text names it. Nothing was changed.
     /// If the machine had a slot, it released it.
-    HookFailed = "hook-failed", Warning, "hook failed";
+    HookFailed = "hook-failed", Warning, "hook failed", holding(Cycle);
     /// The installation was refused before anything was changed. The update is staged again.
-    ApplyRefused = "apply-refused", Warning, "installation refused";
+    ApplyRefused = "apply-refused", Warning, "installation refused", holding(Cycle);
 
     // # In the queue
 
@@ -383,9 +412,10 @@ verdict_codes! {
     /// The group is halted after a failed update, or by an administrator. No machine gets a slot
     /// until `rebootctl resume`, or until a failed machine's halt [ends by
     /// itself](quarantine.md#going-on-without-a-halt).
-    Halted = "halted", Stuck, "halted", run("To let the updates go on", "rebootctl resume");
+    Halted = "halted", Stuck, "halted", run("To let the updates go on", "rebootctl resume"),
+        holding(Cycle);
     /// The lock store cannot be reached, or has no quorum. Nothing begins until it is back.
-    LockStoreUnreachable = "lock-store-unreachable", Stuck, "cannot reach the lock";
+    LockStoreUnreachable = "lock-store-unreachable", Stuck, "cannot reach the lock", holding(Cycle);
 
     // # In a cycle
 

@@ -23,7 +23,7 @@ use super::{
     documents::{DocumentId, inventory_part_index, parse_inventory},
     overview::{Fleet, FleetMachine},
     pending::{AvailableUpdate, start_of_day},
-    record::{NodeUpdateStatus, SecurityWait},
+    record::{NodeUpdateStatus, SecurityWait, WaitCause, WaitGroup},
     update_log::UpdateLogEntry,
 };
 
@@ -331,8 +331,11 @@ impl FixDocuments {
                 "{}, which other machines have",
                 text::abbreviated_list(lacking.keys().copied(), 5)
             );
+            let groups =
+                vec![WaitGroup { packages: packages.clone(), cause: WaitCause::NotOffered }];
             if let Some(report) = &mut Arc::make_mut(&mut machine.record).report {
-                report.security = Some(SecurityWait { since, count: lacking.len(), packages });
+                report.security =
+                    Some(SecurityWait { since, count: lacking.len(), packages, groups });
             }
         }
     }

@@ -11,7 +11,7 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     packages::{
-        kept_back::KeptBackPackage,
+        kept_back::{KeepBackCode, KeptBackPackage},
         kernel_name::release_of_kernel_part,
         old_code::OldCode,
         plan::{PackageChange, PackageInclusionReason, Plan},
@@ -21,7 +21,11 @@ use lockkeeper_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::record::SecurityWait;
+use super::record::{SecurityWait, WaitCause, WaitGroup};
+
+/// These keep a record small.
+const MAX_CAUSES: usize = 4;
+const MAX_CAUSE_BYTES: usize = 200;
 
 /// The CVE ids in the new changelog entries of staged packages, by package name.
 pub type CvesByPackage = BTreeMap<String, BTreeSet<String>>;
@@ -218,15 +222,50 @@ impl PendingUpdates {
 
     /// Summarizes the pending security updates, if there are any.
     #[must_use]
-    pub fn security_wait(&self) -> Option<SecurityWait> {
+    pub fn security_wait(&self, state: &State) -> Option<SecurityWait> {
         let security = || self.0.iter().filter(|pending| pending.update.security);
         let names: BTreeSet<&str> = security().map(|pending| &*pending.update.name).collect();
+        let old_code = gate::packages_with_old_code(state);
+        // An update that only follows another one is not the cause.
+        let follows = |update: &AvailableUpdate| {
+            update.kept_back.as_deref() == Some(KeepBackCode::Needs.as_str())
+        };
+        let mut by_age: Vec<_> = security().collect();
+        by_age.sort_by_key(|pending| (pending.since, follows(&pending.update)));
+        let mut groups = Vec::<(WaitCause, BTreeSet<&str>)>::new();
+        for PendingUpdate { update, .. } in &by_age {
+            let cause = find_cause(update, state, old_code.as_ref());
+            match groups.iter_mut().find(|(known, _)| *known == cause) {
+                Some((_, names)) => names.extend([&*update.name]),
+                None => groups.push((cause, [&*update.name].into())),
+            }
+        }
+        let group =
+            |(cause, names)| WaitGroup { packages: text::abbreviated_list(names, 5), cause };
         Some(SecurityWait {
-            since: security().map(|pending| pending.since).min()?,
+            since: by_age.first()?.since,
+            groups: groups.into_iter().take(MAX_CAUSES).map(group).collect(),
             count: names.len(),
             packages: text::abbreviated_list(names, 5),
         })
     }
+}
+
+fn find_cause(update: &AvailableUpdate, state: &State, old_code: Option<&OldCode>) -> WaitCause {
+    let short = |text: &str| text::sanitize_and_truncate_line(text, MAX_CAUSE_BYTES);
+    if update.installed_on.is_some() {
+        let clause = old_code.and_then(|all| all.get(&update.name));
+        return WaitCause::OldCode { text: clause.map(|text| short(text)).unwrap_or_default() };
+    }
+    let mut kept_back = state.preparation.kept_back.iter();
+    kept_back.find(|kept| update.is_version(&kept.name, &kept.arch, &kept.version)).map_or(
+        WaitCause::Planned,
+        |KeptBackPackage { name, why, .. }| WaitCause::KeptBack {
+            package: name.clone(),
+            code: why.code.clone(),
+            text: short(&why.text.summary()),
+        },
+    )
 }
 
 pub(super) fn start_of_day(at: Timestamp) -> Timestamp {

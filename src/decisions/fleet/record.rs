@@ -10,7 +10,7 @@ use lockkeeper_core::{
         request::RequestStatus,
         verdict::{Verdict, VerdictCode},
     },
-    packages::{plan::PlanId, version::SoftwareVersions},
+    packages::{kept_back::KeepBackCode, plan::PlanId, version::SoftwareVersions},
     quarantine::status::QuarantineStatus,
     reason::Reason,
     text::counted,
@@ -204,6 +204,38 @@ pub struct SecurityWait {
     pub count: usize,
     /// The first few names.
     pub packages: String,
+    /// The first few causes, beginning with that of the oldest update. Agents before 0.5 tell none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<WaitGroup>,
+}
+
+/// Security updates that wait for the same thing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitGroup {
+    /// The first few names.
+    pub packages: String,
+    pub cause: WaitCause,
+}
+
+/// Why a fix is not complete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "is", rename_all = "kebab-case")]
+pub enum WaitCause {
+    KeptBack {
+        package: String,
+        code: KeepBackCode,
+        text: String,
+    },
+    /// It is installed. `text` is a clause of [`OldCode`](lockkeeper_core::packages::old_code::OldCode), or empty
+    /// if it is unknown what runs.
+    OldCode {
+        text: String,
+    },
+    /// Other machines have it, but this one's sources do not.
+    NotOffered,
+    /// It is planned, and the machine's verdict says why it has not begun.
+    #[serde(other)]
+    Planned,
 }
 
 impl NodeUpdateStatus {
@@ -223,6 +255,7 @@ impl NodeUpdateStatus {
             since: since.or(self.last_check)?,
             count,
             packages: counted(count, "package"),
+            groups: Vec::new(),
         })
     }
 

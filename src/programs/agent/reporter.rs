@@ -77,7 +77,7 @@ impl TimelineAndMetricsWriter {
         }
         let settings = &snapshot.settings;
         let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
-        let security = history.pending().security_wait();
+        let security = history.pending().security_wait(&snapshot.state);
         let source = NodeRecordInputs {
             state: &snapshot.state,
             policy,

@@ -46,7 +46,12 @@ fn record(name: &str, verdict: &str, is_down: bool, security_days: i64) -> NodeR
         verdict: if is_down { "failed" } else { verdict }.into(),
         verdict_since: Some(now),
         last_check: Some(now),
-        security: Some(SecurityWait { since, count: 1, packages: "sudo".into() }),
+        security: Some(SecurityWait {
+            since,
+            count: 1,
+            packages: "sudo".into(),
+            groups: Vec::new(),
+        }),
         ..NodeUpdateStatus::default()
     };
     let (phase, service) = if is_down { ("failed", "down") } else { ("steady", "in-service") };

@@ -116,7 +116,9 @@ fn doctor_suggests_a_command_that_works_for_every_other_verdict() {
         let lines = lines.filter(|line| line.starts_with("rebootctl "));
         for command in lines.filter_map(|line| Some(line.split("  #").next()?.to_owned())) {
             assert_parses(&command);
-            let state = idle_state(at);
+            let has_work =
+                code.condition().holds_up == Some(lockkeeper_conditions::condition::Work::Cycle);
+            let state = if has_work { support::builders::staged_state(at) } else { idle_state(at) };
             let event = event_of(&command, &state);
             let refusal = event.and_then(|event| step(&state, &policy("web-1"), at, event).ignored);
             assert_eq!(refusal, None, "{code:?}: `{command}`");

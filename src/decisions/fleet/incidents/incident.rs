@@ -9,7 +9,7 @@ use lockkeeper_core::{
 };
 
 use crate::{
-    problems::{NextStep, Problem, Severity},
+    problems::{NextStep, Problem, ProblemKind, Severity},
     wording::Tone,
 };
 
@@ -101,6 +101,9 @@ impl<'a> Incident<'a> {
             Some(VerdictCode::Halted) if !self.halted_groups.is_empty() => true,
             Some(VerdictCode::Quarantined) if self.entry.is_some() => true,
             Some(VerdictCode::Failed | VerdictCode::Undoing) if self.is_pending => true,
+            Some(VerdictCode::SecurityPending) => {
+                self.causes.iter().any(|problem| problem.kind == ProblemKind::SecurityOverdue)
+            }
             code => code.is_some() && self.problems().any(|problem| problem.verdict == code),
         }
     }

@@ -5,13 +5,15 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_conditions::condition::Claim;
-use lockkeeper_core::{quarantine::QuarantineEntry, reason::Reason};
+use lockkeeper_core::{cycle::verdict::VerdictCode, quarantine::QuarantineEntry, reason::Reason};
 use serde::Serialize;
 
 pub use self::incident::{Incident, MachineName};
 use crate::{
     overview::Fleet,
-    problems::{AffectedMachine, NextStep, Problem, ProblemKind, Severity, find_problems},
+    problems::{
+        AffectedMachine, NextStep, Problem, ProblemKind, Severity, find_problems, waits::Wait,
+    },
 };
 
 mod failures;
@@ -38,13 +40,13 @@ pub fn find_incidents(
             fleet.machines.get(machine.id).is_some_and(|known| known.silent_secs.is_some());
         match problem.kind {
             ProblemKind::NotReporting => 0,
-            _ if problem.condition().may_follow => {
-                1 + u8::from(problem.kind != ProblemKind::NotBack)
-            }
+            ProblemKind::NotBack => 1,
+            ProblemKind::SecurityOverdue | ProblemKind::UpdateOverdue => 3,
+            _ if problem.condition().may_follow => 2,
             _ => 2 * u8::from(is_silent),
         }
     };
-    for pass in 0..=2 {
+    for pass in 0..=3 {
         let mut by_culprit = BTreeMap::new();
         for (index, incident) in
             incidents.iter().enumerate().rev().filter(|(_, incident)| !incident.is_dormant())
@@ -100,12 +102,27 @@ fn find_cause(
         incident.entry.is_some_and(is_cause)
             && record.report().is_some_and(|report| report.staged.security == 0)
     };
+    if let Some(wait) = Wait::of(problem, record) {
+        let has_stopped = |index: &usize| {
+            let mut causes = incidents[*index].causes.iter();
+            record.silent_secs.is_some()
+                || (wait.needs_cycle() && causes.any(|cause| cause.kind.stops_updates()))
+        };
+        let is_cause = |incident: &Incident<'_>| {
+            let is_own =
+                |other: &&Problem<'_>| other.machines.iter().any(|one| one.id == machine.id);
+            incident.problems().filter(is_own).any(|other| wait.is_caused_by(other, record))
+        };
+        let may_be_quarantined = matches!(wait, Wait::KeptBack(..) | Wait::Unknown | Wait::Cycle)
+            && problem.verdict.is_none();
+        return (incidents.iter().position(is_halted).filter(|_| wait.needs_cycle()))
+            .or(own.filter(has_stopped))
+            .or_else(|| incidents.iter().position(is_cause))
+            .or_else(|| {
+                incidents.iter().position(has_only_quarantined_fixes).filter(|_| may_be_quarantined)
+            });
+    }
     match problem.kind {
-        ProblemKind::SecurityOverdue | ProblemKind::UpdateOverdue => incidents
-            .iter()
-            .position(is_halted)
-            .or(own)
-            .or_else(|| incidents.iter().position(has_only_quarantined_fixes)),
         // Only what keeps a machine in its cycle, or keeps its checks from working, explains these.
         ProblemKind::NotBack => {
             own.filter(|index| incidents[*index].is_pending || incidents[*index].is_alarm())
@@ -150,8 +167,11 @@ pub fn advise_on_problems(
 
 impl<'a> Incident<'a> {
     fn from_problem(fleet: &'a Fleet, problem: Problem<'a>) -> Self {
-        // The headline begins with it.
-        let label = format!("{}: ", problem.condition().label);
+        // The headline says this.
+        let label = match problem.verdict {
+            Some(VerdictCode::CheckFailed) => "the check failed: ".to_owned(),
+            _ => format!("{}: ", problem.condition().label),
+        };
         let mut by_text = BTreeMap::<&str, (Vec<MachineName<'a>>, Reason)>::new();
         for machine in &problem.machines {
             let reason =
@@ -166,12 +186,21 @@ impl<'a> Incident<'a> {
             let (id, name) = first.first().copied().unwrap_or_default();
             NextStep::past_missing_machine(fleet, id, name)
         } else {
-            let step_of = |text: &Reason| {
-                NextStep::for_condition(fleet, problem.condition(), &[], text).command
+            let step_of = |id: &str, text: &Reason, names: &[&str]| {
+                let machine = fleet.machines.get(id);
+                let wait =
+                    machine.and_then(|machine| Some((Wait::of(&problem, machine)?, machine)));
+                wait.map_or_else(
+                    || NextStep::for_condition(fleet, problem.condition(), names, text),
+                    |(wait, machine)| wait.step(fleet, machine, names),
+                )
             };
-            let same = reasons.iter().filter(|(_, reason)| step_of(reason) == step_of(&text));
-            let names: Vec<_> = same.flat_map(|(names, _)| names).map(|(_, name)| *name).collect();
-            NextStep::for_condition(fleet, problem.condition(), &names, &text)
+            let (id, _) = first.first().copied().unwrap_or_default();
+            let command = step_of(id, &text, &[]).command;
+            let all =
+                reasons.iter().flat_map(|(names, text)| names.iter().map(move |one| (one, text)));
+            let same = all.filter(|((id, _), text)| step_of(id, text, &[]).command == command);
+            step_of(id, &text, &same.map(|((_, name), _)| *name).collect::<Vec<_>>())
         };
         if let [(names, _)] = &mut reasons[..]
             && names.len() <= 3
@@ -189,7 +218,11 @@ impl<'a> Incident<'a> {
     }
 
     fn add_consequence(&mut self, fleet: &Fleet, problem: Problem<'a>) {
-        self.effects.push(format!("{}.", problem.headline()));
+        if !fleet.is_standalone {
+            self.effects.push(format!("{}.", problem.headline()));
+        } else if problem.kind != ProblemKind::Unchecked {
+            self.effects.push(format!("{}.", problem.title()));
+        }
         if let Some(entry) =
             self.entry.filter(|_| problem.kind == ProblemKind::SecurityOverdue && self.is_dormant())
         {

@@ -19,7 +19,7 @@ use lockkeeper_core::{
 use crate::{
     missing::{DEFAULT_FORGET_AFTER, is_about_to_be_forgotten},
     overview::{ChannelsByGroup, FleetMachine},
-    record::NodeUpdateStatus,
+    record::{NodeUpdateStatus, WaitCause},
     update_log::format_secs,
 };
 
@@ -135,12 +135,16 @@ fn find_overdue_security_updates(
     let (wait, limit) = (report.security_wait()?, report.security_limit_secs()?);
     let waited = u64::try_from(now.duration_since(wait.since).as_secs()).ok()?;
     (waited > limit).then(|| {
-        let text = format!(
-            "waiting for more than {} ({}): {}",
-            format_secs(limit),
-            machine.verdict(),
-            wait.packages
-        );
+        let (limit, oldest) = (format_secs(limit), wait.groups.first());
+        let packages = oldest.map_or(&wait.packages, |group| &group.packages);
+        let why = match oldest.map(|group| &group.cause) {
+            Some(WaitCause::KeptBack { text, .. }) => format!("; kept back: {text}"),
+            Some(WaitCause::OldCode { text }) if !text.is_empty() => format!("; {text}"),
+            Some(WaitCause::OldCode { .. }) => "; it is unknown whether old code runs".to_owned(),
+            Some(WaitCause::NotOffered) => String::new(),
+            Some(WaitCause::Planned) | None => format!(" ({})", machine.verdict()),
+        };
+        let text = format!("waiting for more than {limit}: {packages}{why}");
         symptom(ProblemKind::SecurityOverdue, Severity::Warning, Some(wait.since), text)
     })
 }

@@ -22,6 +22,7 @@ use crate::availability::{IS_OUT_OF_SERVICE, Member, members_of};
 
 mod machine;
 mod step;
+pub(crate) mod waits;
 
 /// The default of `notify.unchecked_after`.
 pub const DEFAULT_UNCHECKED_AFTER: Duration = Duration::from_secs(2 * 24 * 3600);

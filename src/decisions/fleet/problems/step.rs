@@ -69,11 +69,15 @@ impl NextStep {
         match condition.subject {
             Subject::Machine => Self::run(fleet, machines, advice, command),
             Subject::Fleet => Self::run(fleet, &[], advice, command),
-            Subject::Channel => Self {
-                advice: format!("{advice}, run in the publisher's directory"),
-                command,
-                action: None,
-            },
+            Subject::Channel => Self::at_publisher(advice, command),
+        }
+    }
+
+    pub(crate) fn at_publisher(advice: &str, command: String) -> Self {
+        Self {
+            advice: format!("{advice}, run in the publisher's directory"),
+            command,
+            action: None,
         }
     }
 

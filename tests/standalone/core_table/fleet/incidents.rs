@@ -46,7 +46,12 @@ pub(super) fn recovery(way_out: WayOut, ends_own_halt: bool) -> Option<Recovery>
 }
 
 fn is_overdue(report: &mut NodeUpdateStatus) {
-    report.security = Some(SecurityWait { since: wall(0), count: 1, packages: "nginx".into() });
+    report.security = Some(SecurityWait {
+        since: wall(0),
+        count: 1,
+        packages: "nginx".into(),
+        groups: Vec::new(),
+    });
 }
 
 /// nginx has failed on `a`, and `a` and `b` wait for a newer version.

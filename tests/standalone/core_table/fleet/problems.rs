@@ -33,7 +33,7 @@ fn add_verdict(report: &mut NodeUpdateStatus, code: VerdictCode, since: jiff::Ti
 }
 
 fn security_since(days: i64) -> SecurityWait {
-    SecurityWait { since: days_ago(days), count: 1, packages: "sudo".into() }
+    SecurityWait { since: days_ago(days), count: 1, packages: "sudo".into(), groups: Vec::new() }
 }
 
 /// Returns each problem as `id severity`, with `!` if it sets off the dead man's switch.

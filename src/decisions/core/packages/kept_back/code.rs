@@ -107,6 +107,13 @@ impl KeepBackCode {
         matches!(self, Self::Needs | Self::Removes | Self::Removed | Self::Unmet)
     }
 
+    /// Returns whether a security update with this code is reported at once, because only a person ends its wait.
+    #[must_use]
+    pub const fn blocks_security_update(&self) -> bool {
+        self.is_caused_by_other_packages()
+            || matches!(self, Self::Held | Self::Pinned | Self::RolledBack)
+    }
+
     /// Returns whether the version itself is kept back because it has failed.
     #[must_use]
     pub const fn is_bad_version(&self) -> bool {

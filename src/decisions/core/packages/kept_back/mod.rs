@@ -57,12 +57,6 @@ impl KeptBackPackage {
     /// Returns whether this is a security update that stays kept back until an administrator acts.
     #[must_use]
     pub fn is_blocked_security_update(&self) -> bool {
-        let code = &self.why.code;
-        self.security
-            && (code.is_caused_by_other_packages()
-                || matches!(
-                    code,
-                    KeepBackCode::Held | KeepBackCode::Pinned | KeepBackCode::RolledBack
-                ))
+        self.security && self.why.code.blocks_security_update()
     }
 }
