@@ -5,7 +5,9 @@ use lockkeeper_core::{
     self,
     change::{Change, ChangeItem, Restarts},
     cycle::state::{CycleOutcome, Job, JobPurpose, Phase, SERVICE_STATUS_IN_SERVICE, State},
+    health::Evidence,
     reason::Reason,
+    reboot::reason::name_reboot_reasons,
     text,
     time::BootId,
 };
@@ -110,13 +112,19 @@ fn list_items(change: &Change, pending: &PendingUpdates, now: Timestamp) -> Vec<
 
 impl OpenCycle {
     fn new(state: &State, job: &Job, pending: &PendingUpdates, now: Timestamp) -> Self {
+        let subject = match (kind_of(job), &job.purpose, &state.reboot_needed) {
+            (CycleKind::Reboot, JobPurpose::Update, Evidence::Yes { reasons }) => {
+                name_reboot_reasons(reasons).join(", ")
+            }
+            _ => job.reason.clone(),
+        };
         let mut entry = UpdateLogEntry {
             schema: UPDATE_LOG_SCHEMA,
             began: now,
             ended: None,
             kind: kind_of(job),
             plan: job.plan.clone(),
-            subject: text::sanitize_and_truncate_line(&job.reason, 200),
+            subject: text::sanitize_and_truncate_line(&subject, 200),
             packages: state
                 .change_of(job)
                 .map(|change| list_items(&change, pending, now))

@@ -60,6 +60,28 @@ impl<'a> RebootReason<'a> {
     }
 }
 
+/// Names what asks for a reboot, each thing once: `kernel 6.2, dbus`.
+#[must_use]
+pub fn name_reboot_reasons(reasons: &[String]) -> Vec<String> {
+    let reasons = || reasons.iter().map(|reason| RebootReason::parse(reason));
+    let has_kernel = reasons().any(|reason| matches!(reason, RebootReason::Kernel { .. }));
+    let mut names = Vec::new();
+    for reason in reasons() {
+        let name = match reason {
+            RebootReason::Package(_) if has_kernel && reason.is_about_kernel() => continue,
+            RebootReason::Kernel { next, .. } => format!("kernel {next}"),
+            RebootReason::Package(name) | RebootReason::Service(name) => {
+                name.trim_end_matches(".service").to_owned()
+            }
+            RebootReason::Livepatched | RebootReason::Other(_) => reason.to_string(),
+        };
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
 impl fmt::Display for RebootReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -18,7 +18,7 @@ use crate::{
     problems::{Problem, ProblemKind, Severity},
 };
 
-const PROBLEM_IS_GONE: &str = "No machine has this problem any more.";
+const PROBLEM_IS_GONE: &str = "The problem is gone.";
 
 /// The incidents that have been notified, by the id of the problem with which they opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

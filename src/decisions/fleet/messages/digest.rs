@@ -1,18 +1,21 @@
 //! The daily or weekly digest notification: which machines were updated, which are waiting and why,
 //! and the forecast.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::{Span, Timestamp, civil::Time, tz::TimeZone};
-use lockkeeper_core::text;
+use lockkeeper_core::{reboot::reason::name_reboot_reasons, text};
 
-use super::message::Notification;
+use super::{digest_of_one, message::Notification};
 use crate::{
     documents::DocumentId,
     forecast::{DAY, forecast_fleet_outages},
     incidents::find_incidents,
     overview::{Fleet, FleetMachine},
-    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
+    update_log::{CycleKind, LoggedOutcome, PublishedLog, UpdateLogEntry},
 };
 
 /// Further lines of a section are merged, so that all sections fit into one notification.
@@ -57,10 +60,12 @@ pub enum EmptyDigestPolicy {
 enum Section {
     Problems,
     Watched,
+    RebootPending,
     Failed,
     RolledBack,
     Security,
     Updated,
+    Rebooted,
     Waiting,
 }
 
@@ -69,10 +74,12 @@ impl Section {
         match self {
             Self::Problems => "To look into",
             Self::Watched => "Open",
+            Self::RebootPending => "To reboot",
             Self::Failed => "Failed",
             Self::RolledBack => "Rolled back",
             Self::Security => "Updated for security",
             Self::Updated => "Updated",
+            Self::Rebooted => "Rebooted",
             Self::Waiting => "Waiting",
         }
     }
@@ -83,7 +90,12 @@ impl Section {
             LoggedOutcome::Failed | LoggedOutcome::Accepted => Some(Self::Failed),
             LoggedOutcome::RolledBack => Some(Self::RolledBack),
             LoggedOutcome::Done if entry.has_security_update() => Some(Self::Security),
-            LoggedOutcome::Done => Some(Self::Updated),
+            LoggedOutcome::Done => Some(match entry.kind {
+                CycleKind::Reboot => Self::Rebooted,
+                CycleKind::Rollback => Self::RolledBack,
+                CycleKind::Update | CycleKind::Image => Self::Updated,
+                CycleKind::Command => return None,
+            }),
         }
     }
 }
@@ -96,12 +108,16 @@ pub struct DigestCycles {
     /// The logs to read, each with the start of the period by its machine's clock.
     unread: BTreeMap<DocumentId, Timestamp>,
     read: BTreeMap<DocumentId, Vec<(Section, String)>>,
+    /// The whole entries, newest first, if the fleet is one machine.
+    of_only_machine: Option<Vec<UpdateLogEntry>>,
 }
 
 impl DigestCycles {
     #[must_use]
     pub fn new(fleet: &Fleet, since: Timestamp, until: Timestamp) -> Self {
-        let mut cycles = Self { since, until, unread: BTreeMap::new(), read: BTreeMap::new() };
+        let (unread, read) = Default::default();
+        let of_only_machine = (fleet.machines.len() == 1).then(Vec::new);
+        let mut cycles = Self { since, until, unread, read, of_only_machine };
         let log = |machine: &FleetMachine| {
             Some((machine.report()?.documents.log?, cycles.start_for(machine)))
         };
@@ -125,6 +141,9 @@ impl DigestCycles {
             return;
         };
         let recent = log.entries.iter().filter(|entry| entry.ended.unwrap_or(entry.began) > since);
+        if let Some(entries) = &mut self.of_only_machine {
+            entries.extend(recent.clone().cloned());
+        }
         self.read.insert(
             id,
             recent
@@ -161,31 +180,47 @@ pub fn build_digest_notification(
 ) -> Option<Notification> {
     let now = cycles.until;
     let incidents = find_incidents(fleet, now, unchecked_after);
-    let mut sections = BTreeMap::<Section, BTreeMap<&str, Vec<&str>>>::new();
-    let mut add = |section, what, name| {
-        sections.entry(section).or_default().entry(what).or_default().push(name);
+    let nothing = || (if_empty == EmptyDigestPolicy::Send).then(|| "nothing to report".to_owned());
+    // Without its log, only the last cycle is known.
+    let is_known =
+        |machine: &&FleetMachine| !cycles.read.is_empty() || cycles.of(machine).is_empty();
+    let first = fleet.machines.values().next().filter(is_known);
+    if let Some((machine, entries)) = first.zip(cycles.of_only_machine.as_ref()) {
+        let (summary, lines) = digest_of_one::tell(machine, &incidents, entries, now);
+        let summary = Some(summary).filter(|text| !text.is_empty()).or_else(nothing)?;
+        let subject = format!("{}: {summary}", machine.record.name);
+        return Some(Notification::new("digest", now, &subject, lines));
+    }
+    let mut sections = BTreeMap::<Section, BTreeMap<String, Vec<&str>>>::new();
+    let mut add = |section, what: &str, name| {
+        let names = sections.entry(section).or_default().entry(what.to_owned()).or_default();
+        if names.last() != Some(&name) {
+            names.push(name);
+        }
     };
     for incident in &incidents {
         let section =
             if incident.step.needs_person() { Section::Problems } else { Section::Watched };
-        add(section, incident.urgency().1, &incident.headline);
+        add(section, incident.urgency().1, incident.headline.as_str());
     }
     for machine in fleet.machines.values() {
         for (section, what) in cycles.of(machine) {
             add(section, what, &machine.record.name);
         }
-        if machine.report().is_some_and(|report| report.pending_work.is_some()) {
+        let Some(report) = machine.report() else { continue };
+        if !report.reboot.is_empty() {
+            let why = name_reboot_reasons(&report.reboot).join(", ");
+            add(Section::RebootPending, &why, &machine.record.name);
+        }
+        if report.pending_work.is_some() {
             add(Section::Waiting, machine.verdict(), &machine.record.name);
         }
     }
     let (mut counts, mut lines) = (Vec::new(), Vec::new());
     for (title, section) in sections {
         let title = title.title();
-        counts.push(format!(
-            "{} {}",
-            section.values().map(Vec::len).sum::<usize>(),
-            title.to_lowercase()
-        ));
+        let count = section.values().flatten().collect::<BTreeSet<_>>().len();
+        counts.push(format!("{count} {}", title.to_lowercase()));
         lines.push(format!("{title}:"));
         let mut section: Vec<_> = section.into_iter().collect();
         section.sort_by_key(|(_, names)| std::cmp::Reverse(names.len()));
@@ -193,7 +228,7 @@ pub fn build_digest_notification(
             .drain(section.len().min(MAX_SECTION_LINES)..)
             .flat_map(|(_, names)| names)
             .collect();
-        section.extend((!others.is_empty()).then_some(("various", others)));
+        section.extend((!others.is_empty()).then(|| ("various".to_owned(), others)));
         lines.extend(
             section
                 .into_iter()
@@ -202,15 +237,15 @@ pub fn build_digest_notification(
         lines.push(String::new());
     }
     if counts.is_empty() {
-        counts
-            .push((if_empty == EmptyDigestPolicy::Send).then_some("nothing to report")?.to_owned());
+        counts.push(nothing()?);
     }
-    lines.push(
-        forecast_fleet_outages(fleet, None, now, now.checked_add(DAY).unwrap_or(now)).summary(),
-    );
     let scope = match fleet.machines.values().next() {
         Some(only) if fleet.machines.len() == 1 => only.record.name.clone(),
-        _ => text::counted(fleet.machines.len(), "machine"),
+        _ => {
+            let tomorrow = now.checked_add(DAY).unwrap_or(now);
+            lines.push(forecast_fleet_outages(fleet, None, now, tomorrow).summary());
+            text::counted(fleet.machines.len(), "machine")
+        }
     };
     Some(Notification::new("digest", now, &format!("{scope}: {}", counts.join(", ")), lines))
 }

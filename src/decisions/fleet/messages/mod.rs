@@ -3,6 +3,7 @@
 
 pub mod alerts;
 pub mod digest;
+mod digest_of_one;
 pub mod mail;
 pub mod message;
 pub mod outbox;

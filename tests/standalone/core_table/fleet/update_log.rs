@@ -51,7 +51,8 @@ fn staged_fix() -> (Plan, PendingUpdates) {
 #[test]
 fn a_security_update_keeps_its_age_until_its_old_code_is_gone() {
     let (plan, mut pending) = staged_fix();
-    let since = |pending: &PendingUpdates| pending.security_wait().map(|wait| wait.since);
+    let state = support::builders::idle_state(support::builders::now(NOON, 0));
+    let since = |pending: &PendingUpdates| pending.security_wait(&state).map(|wait| wait.since);
     assert!(pending.unread_changelogs(&plan).is_empty());
 
     let held = Change::from(&plan).kept_back(&KeepBackReason::new(KeepBackCode::Held, "held"));
@@ -222,8 +223,18 @@ fn the_digest_and_the_report_cover_every_cycle() {
     assert_eq!(cycles.logs_to_read(), [id]);
     cycles.add_log(id, &log);
     let digest = build_digest_notification(&fleet, &cycles, None, EmptyDigestPolicy::Skip).unwrap();
-    assert_eq!(digest.subject, "=a: 1 rolled back, 1 updated for security, 1 updated");
-    assert_eq!(digest.lines[3..5], ["Updated for security:", "  =a: sudo 2 (security), acl 2"]);
+    let subject = "=a: 1 update failed or rolled back, 1 package fixed, 1 more updated";
+    assert_eq!(digest.subject, subject);
+
+    let mut pair = fleet.clone();
+    add_machine(&mut pair, "b", |report| report.reboot = vec!["dbus asks for a reboot".into()]);
+    let mut cycles = DigestCycles::new(&pair, wall(NOON), until);
+    cycles.add_log(id, &log);
+    let digest = build_digest_notification(&pair, &cycles, None, EmptyDigestPolicy::Skip).unwrap();
+    let subject = "2 machines: 1 to reboot, 1 rolled back, 1 updated for security, 1 updated";
+    assert_eq!(digest.subject, subject);
+    assert_eq!(digest.lines[..2], ["To reboot:", "  b: dbus"]);
+    assert_eq!(digest.lines[6..8], ["Updated for security:", "  =a: sudo 2 (security), acl 2"]);
 
     let periods = [(id, PeriodSummary::from_log(&log, wall(NOON)))].into();
     let csv = PatchReport::new(
