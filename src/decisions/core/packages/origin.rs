@@ -127,6 +127,15 @@ impl OriginPattern {
         parts.collect::<Result<_, _>>().map(Self)
     }
 
+    /// Names the archives as people do: `Debian bookworm-security`.
+    #[must_use]
+    pub fn describe(&self, distribution: &LinuxDistribution) -> String {
+        let has_origin = self.0.iter().any(|(field, _)| *field == AptReleaseField::Origin);
+        let parts =
+            self.0.iter().filter(|(field, _)| !has_origin || *field != AptReleaseField::Label);
+        parts.map(|(_, glob)| distribution.expand_variables(glob)).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns whether the archive `release` matches the pattern. `distribution` supplies the
     /// values of variables.
     #[must_use]

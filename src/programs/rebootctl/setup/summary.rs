@@ -1,7 +1,7 @@
 //! Describes a machine's settings and its first check, for the questions and the output of `init`
 //! and `join`.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeSet, fmt::Write as _};
 
 use lockkeeper_api::agent::CheckAndStageDoc;
 use lockkeeper_config::{
@@ -11,8 +11,10 @@ use lockkeeper_config::{
 };
 use lockkeeper_core::{
     glob::matches_any_glob,
+    packages::origin::{AllowedOrigins, OriginPattern},
     text::{counted, sanitize_to_one_line},
 };
+use lockkeeper_host::os_release::running_distribution;
 use lockkeeper_workloads::outlook::RebootOutlook;
 use serde_json::Value;
 use url::Url;
@@ -44,7 +46,14 @@ pub(super) fn describe_reboot_times(config: &LoadedConfig) -> String {
 }
 
 pub(super) fn describe_updates(config: &LoadedConfig) -> String {
-    plain_value(config, "packages.origins").unwrap_or_default()
+    let value = plain_value(config, "packages.origins").unwrap_or_default();
+    let AllowedOrigins::Patterns(patterns) = &config.settings.packages.origins else {
+        return value;
+    };
+    let distribution = running_distribution();
+    let parsed = patterns.iter().filter_map(|text| OriginPattern::parse(text).ok());
+    let names: BTreeSet<String> = parsed.map(|pattern| pattern.describe(&distribution)).collect();
+    format!("from {}", Vec::from_iter(names).join(", "))
 }
 
 /// Returns `None` if no messages are set up.
