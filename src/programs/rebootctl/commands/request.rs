@@ -150,15 +150,18 @@ async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, C
                     None => lines.print_if_changed(&doc.verdict.text),
                 }
             }
-            Err(error @ CliError::Agent(_))
+            // An update of a library restarts the agent too.
+            Err(CliError::Agent(_))
                 if !has_timed_out && last_answer.elapsed() < AGENT_START_TIMEOUT =>
             {
                 match &mut steps {
-                    Some(steps) => steps.show_step(
-                        (Tone::Plain, "waiting for the agent".to_owned()),
-                        &error.to_string(),
-                    ),
-                    None => lines.print_if_changed(&error.to_string()),
+                    Some(steps) => {
+                        steps.show_step(
+                            (Tone::Plain, "waiting for the agent".to_owned()),
+                            "to start",
+                        );
+                    }
+                    None => lines.print_if_changed("waiting for the agent to start"),
                 }
             }
             Err(error) => return Err(error),
