@@ -40,6 +40,7 @@ pub use error::CliError;
 pub use help::parse_args;
 pub use output::format_for_terminal;
 use setup::left::has_left_fleet;
+pub use terminal::Screen;
 
 /// Runs one command and returns its exit code.
 ///

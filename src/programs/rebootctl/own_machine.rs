@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc, QuarantineDoc};
 use lockkeeper_core::{
-    cycle::verdict::Verdict,
+    cycle::verdict::{Verdict, VerdictCode},
     lock::semaphore::{LockGroupView, LockSlotHolder},
+    reboot::reason::name_reboot_reasons,
+    text::abbreviated_list,
 };
 use lockkeeper_fleet::{
     overview::{ChannelsByGroup, Fleet, FleetMachine},
     record::NodeRecord,
+    wording::name_time,
 };
 
 pub struct OwnMachine {
@@ -23,6 +27,31 @@ pub struct OwnMachine {
 }
 
 impl OwnMachine {
+    pub(crate) fn find_verdict(&self, code: VerdictCode) -> Option<&Verdict> {
+        [&self.status.verdict].into_iter().chain(&self.status.also).find(|one| one.has_code(code))
+    }
+
+    /// Says since when and why a reboot is pending, if one is: `pending since Tue 03:04 (dbus)`. If it does not
+    /// wait for the next window, that follows.
+    pub(crate) fn describe_pending_reboot(
+        &self,
+        now: Timestamp,
+        zone: &TimeZone,
+    ) -> Option<String> {
+        let since =
+            self.status.reboot_since.map(|at| format!(" since {}", name_time(at, now, zone)));
+        let deferred = self.find_verdict(VerdictCode::RebootPending).map(|one| one.text.summary());
+        let why = if let Some((_, why)) = deferred.as_ref().and_then(|text| text.split_once('(')) {
+            format!("({why}")
+        } else if self.status.reboot_needed.is_empty() {
+            return None;
+        } else {
+            let names = name_reboot_reasons(&self.status.reboot_needed);
+            format!("({})", abbreviated_list(names.iter().map(String::as_str), 4))
+        };
+        Some(format!("pending{} {why}", since.unwrap_or_default()))
+    }
+
     /// Returns a fleet of this machine, with the halts, the quarantine and the failed holders that concern it.
     #[must_use]
     pub fn as_fleet(&self) -> Fleet {

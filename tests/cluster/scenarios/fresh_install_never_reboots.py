@@ -28,7 +28,7 @@ def scenario(lab: Lab) -> None:
     node.script(ASK_FOR_REBOOT)
     node.look()
     said = at_login(node)
-    assert said.count("\n") == 1 and "a reboot is pending (" in said and "strategy" in said, said
+    assert said.count("\n") == 1 and "a reboot is pending since " in said and "strategy" in said, said
     lab.say(f"at login: {said.strip()}")
     assert {p["name"] for p in node.status()["staged"]["packages"]} == set(lab.SET), "staged, ready to go"
 

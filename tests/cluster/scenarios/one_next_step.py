@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 
 from lab import monitoring, terminal
 from lab.cases import ONLY
+from lab.failures import status_text
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import PORT, SERVICE_UNIT, START_SERVICE, Repo
@@ -62,8 +63,19 @@ class Administrator:
         return self.node.run("/etc/update-motd.d/95-lockkeeper", check=False).stdout.strip()
 
     def reads(self, cause: str, expected: str) -> str:
-        """Waits until the login line has the `cause` and the `expected` step, and compares it with the other commands."""
-        line = until(f"it says {cause}", lambda: cause in (now := self.login_line()) and expected in now and now, 150, 1, self.login_line)
+        """Waits until the login line has the `cause` and the `expected` step, and compares it with the other commands.
+
+        A line that is shortened leaves the cause to `status`.
+        """
+
+        def says() -> str | None:
+            line = self.login_line()
+            has_cause = cause in line or ("…" in line and cause in status_text(self.node))
+            return line if expected in line and has_cause else None
+
+        line = until(f"it says {cause}", says, 150, 1, self.login_line)
+        assert len(line) <= 160, line
+
         self.lab.say(f"  {line}")
         assert not FLEET_WORDS.search(line), line
         for command in ("status", "explain", "doctor"):

@@ -134,9 +134,11 @@ fn check_machine(
         both,
     )?;
     let Some(first) = first else { return Ok(()) };
-    let login = login_message(&incidents, Some((&own.status, "in-service")), now);
-    let is_told = login.starts_with(&format!("lockkeeper: {}", first.headline))
-        && login.contains(&first.step.to_string());
+    let login = login_message(&incidents, Some(own), now, &jiff::tz::TimeZone::UTC);
+    let step = first.step.to_string();
+    // A long step leaves no room for what is wrong.
+    let is_told = login.starts_with(&format!("lockkeeper: {:.15}", first.headline))
+        && login.contains(if step.len() > 118 { "`rebootctl status`" } else { &step });
     require(is_told || first.is_dormant(), "the login message disagrees", (&login, first))?;
     let mut findings = Vec::new();
     add_incident_findings(&mut findings, &incidents, Some(id));

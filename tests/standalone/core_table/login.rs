@@ -24,8 +24,9 @@ fn message_after(edit: impl FnOnce(&mut OwnMachine)) -> String {
     let fleet = own.as_fleet();
     login_message(
         &find_incidents(&fleet, wall(NOON), None),
-        Some((&own.status, &own.record.service)),
+        Some(&own),
         wall(NOON),
+        &jiff::tz::TimeZone::UTC,
     )
 }
 
@@ -40,7 +41,7 @@ fn the_login_message_begins_with_what_has_stopped_the_updates() {
     type Edit = fn(&mut OwnMachine);
     let needs_reboot = |own: &mut OwnMachine| own.status.reboot_needed = vec!["libc6".to_owned()];
     let cases: [(Edit, &str); 5] = [
-        (|_| {}, "a reboot is pending (libc6), but has not started"),
+        (|_| {}, "a reboot is pending (libc6); "),
         (|own| add(own, VerdictCode::CheckFailed, 1), "a reboot is pending"),
         (
             |own| add(own, VerdictCode::CheckFailed, 25),
@@ -48,7 +49,7 @@ fn the_login_message_begins_with_what_has_stopped_the_updates() {
         ),
         (
             |own| own.status.locks[0].halt = Some(halt("an admin on b", NOON)),
-            "Updates of group default are halted by an admin on b",
+            "Updates of group default are halted by an admin",
         ),
         (
             |own| {
@@ -64,7 +65,11 @@ fn the_login_message_begins_with_what_has_stopped_the_updates() {
             edit(own);
         });
         assert!(message.starts_with(&format!("lockkeeper: {start}")), "{message}");
-        assert_eq!(message.contains("has more). "), !start.starts_with("a reboot"), "{message}");
+        assert_eq!(
+            message.contains("(and more). ") || message.contains(" … "),
+            !start.starts_with("a reboot"),
+            "{message}"
+        );
     }
     assert_eq!(message_after(|_| {}), "");
 }
@@ -120,5 +125,5 @@ fn a_long_or_hostile_reason_leaves_one_line_with_the_next_step() {
         own.status.locks[0].halt = Some(GroupHalt { reason, ..halt("web-2", NOON) });
     });
     let line = message.strip_suffix("rebootctl resume --group=default\n").unwrap();
-    assert!(!line.contains(char::is_control) && line.len() < 400, "{message:?}");
+    assert!(!line.contains(char::is_control) && message.trim_end().len() <= 160, "{message:?}");
 }

@@ -13,7 +13,10 @@ use super::{
 use crate::{
     health::Evidence,
     packages::plan::Plan,
-    reboot::{rate_limit::already_rebooted_for, reason::RebootReason},
+    reboot::{
+        rate_limit::already_rebooted_for,
+        reason::{RebootReason, name_reboot_reasons},
+    },
     text::{self, DurationPrecision},
     time::Now,
     window::{MaintenanceSchedule, MaintenanceWindowStatus, WindowWaitReason},
@@ -144,8 +147,9 @@ pub(crate) fn pending_reboot_verdict(state: &State, policy: &Policy, now: Now) -
     }
     let plan =
         deferred_plan(state, policy).map(|plan| format!("the staged update of {}", plan.summary()));
-    let reasons = pending_reboot_reasons(state).into_iter().flatten().chain(&plan);
-    let reasons = text::abbreviated_list(reasons.map(String::as_str), MAX_LISTED_REASONS);
+    let names = name_reboot_reasons(pending_reboot_reasons(state).map_or(&[], Vec::as_slice));
+    let reasons =
+        text::abbreviated_list(names.iter().chain(&plan).map(String::as_str), MAX_LISTED_REASONS);
     let since = state.reboot_since.filter(|_| !reasons.is_empty())?;
     let age = Duration::try_from(now.wall.duration_since(since)).unwrap_or_default();
     let limit = policy.reboot_overdue_after;

@@ -30,7 +30,7 @@ use crate::{
     own_machine::OwnMachine,
     plans, render,
     setup::left::has_left_fleet,
-    terminal::steps::CLEAR_LINE,
+    terminal::{readers_time_zone, steps::CLEAR_LINE},
 };
 
 /// The script that prints the login message waits for two seconds.
@@ -95,11 +95,7 @@ pub(super) async fn show_login_message() -> Result<u8, CliError> {
     };
     let now = clock::wall_clock_now();
     let incidents = find_incidents(&fleet, now, limit);
-    print_text(&brief::login_message(
-        &incidents,
-        own.as_ref().map(|machine| (&machine.status, &*machine.record.service)),
-        now,
-    ))
+    print_text(&brief::login_message(&incidents, own.as_ref(), now, &readers_time_zone()))
 }
 
 pub async fn show_agent_explanation(output: OutputFormat) -> Result<u8, CliError> {

@@ -19,7 +19,7 @@ fn time_out_of_service(entry: &UpdateLogEntry) -> Option<String> {
 
 impl Screen {
     /// Writes one line for each of the numbered `entries`, newest first.
-    pub(crate) fn update_log(&mut self, entries: &[(usize, UpdateLogEntry)]) {
+    pub fn update_log(&mut self, entries: &[(usize, UpdateLogEntry)]) {
         let Some((newest, _)) = entries.last() else {
             return self.headline("", Tone::Plain, "There is no update to list");
         };

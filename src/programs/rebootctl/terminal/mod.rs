@@ -10,5 +10,5 @@ mod screen;
 pub(crate) mod status;
 pub(crate) mod steps;
 
-pub use self::args::LayoutArgs;
-pub(crate) use self::screen::Screen;
+pub(crate) use self::screen::readers_time_zone;
+pub use self::{args::LayoutArgs, screen::Screen};

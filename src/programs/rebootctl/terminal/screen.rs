@@ -40,7 +40,9 @@ const SHORTEST_REPEATED_REASON: usize = 30;
 
 pub(super) type Cell = (Style, String);
 
-pub(crate) struct Screen {
+/// The text for a terminal, as it is being laid out.
+#[derive(Debug)]
+pub struct Screen {
     pub(super) now: Timestamp,
     pub(super) zone: TimeZone,
     width: usize,
@@ -78,17 +80,26 @@ pub(super) fn terminal_width() -> usize {
     columns.unwrap_or(80).clamp(MIN_WIDTH, MAX_WIDTH)
 }
 
+/// This respects `TZ`, for a reader in another zone than the machine.
+pub(crate) fn readers_time_zone() -> TimeZone {
+    TimeZone::try_system().unwrap_or_else(|_| system_time_zone(Path::new("/")).zone)
+}
+
 impl Screen {
+    #[must_use]
+    pub const fn new(now: Timestamp, zone: TimeZone, width: usize) -> Self {
+        Self { now, zone, width, text: String::new(), repeated: BTreeMap::new() }
+    }
+
     /// Returns `None` if a script reads the output, or `--details` was given.
     pub(crate) fn for_stdout() -> Option<Self> {
-        (is_read_by_person(&io::stdout()) && !is_captured()).then(|| Self {
-            now: clock::wall_clock_now(),
-            // This respects `TZ`, for a reader in another zone than the machine.
-            zone: TimeZone::try_system().unwrap_or_else(|_| system_time_zone(Path::new("/")).zone),
-            width: terminal_width(),
-            text: String::new(),
-            repeated: BTreeMap::new(),
-        })
+        (is_read_by_person(&io::stdout()) && !is_captured())
+            .then(|| Self::new(clock::wall_clock_now(), readers_time_zone(), terminal_width()))
+    }
+
+    #[must_use]
+    pub fn without_colour(&self) -> String {
+        anstream::adapter::strip_str(&self.text).to_string()
     }
 
     /// Prints the lines, with or without their colours. Returns exit code 0.
@@ -99,7 +110,7 @@ impl Screen {
 
     pub(crate) fn into_text(self) -> String {
         if anstream::AutoStream::choice(&io::stdout()) == anstream::ColorChoice::Never {
-            return anstream::adapter::strip_str(&self.text).to_string();
+            return self.without_colour();
         }
         self.text
     }
@@ -165,6 +176,11 @@ impl Screen {
 
     pub(super) fn indented(&mut self, style: Style, text: &str) {
         self.beside((PLAIN, &INDENT.repeat(2)), true, (style, text));
+    }
+
+    pub(super) fn bullet(&mut self, reason: &Reason) {
+        self.beside((DIM, "  - "), false, (PLAIN, &reason.summary()));
+        self.quote(reason);
     }
 
     pub(super) fn field(&mut self, label: &str, tone: Tone, text: &str) {

@@ -28,8 +28,13 @@ use crate::{
 };
 
 /// The lines of `status` say all that these verdicts say.
-const SHOWN_BY_FIELDS: [VerdictCode; 4] =
-    [VerdictCode::UpToDate, VerdictCode::WindowClosed, VerdictCode::Queued, VerdictCode::Spread];
+const SHOWN_BY_FIELDS: [VerdictCode; 5] = [
+    VerdictCode::UpToDate,
+    VerdictCode::WindowClosed,
+    VerdictCode::Queued,
+    VerdictCode::Spread,
+    VerdictCode::RebootPending,
+];
 
 impl OwnMachine {
     /// Returns the names of the machines that have a slot, or are queued before this one.
@@ -100,6 +105,12 @@ impl Screen {
             ((Tone::Good, _), Some(worst)) if !worst.is_dormant() => {
                 (worst.urgency().0, "needs attention".to_owned())
             }
+            // Nor is its headline said twice.
+            ((tone, label), _)
+                if incidents.iter().any(|one| one.headline.to_lowercase().starts_with(&label)) =>
+            {
+                (tone, "needs attention".to_owned())
+            }
             (label, _) => label,
         };
         self.headline(name, tone, &label);
@@ -114,7 +125,8 @@ impl Screen {
         self.quote(reason);
     }
 
-    pub(crate) fn status(&mut self, own: &OwnMachine, last_update: Option<&UpdateLogEntry>) {
+    /// Writes `rebootctl status`.
+    pub fn status(&mut self, own: &OwnMachine, last_update: Option<&UpdateLogEntry>) {
         let (status, fleet) = (&own.status, own.as_fleet());
         let incidents = find_incidents(&fleet, self.now, own.unchecked_after);
         let (main, others) = self.begin_machine(own, &fleet, &incidents);
@@ -135,13 +147,11 @@ impl Screen {
         if !status.esm_fixes.is_empty() {
             self.field("ESM", Tone::Plain, &status.esm_fixes.to_string());
         }
-        if !status.reboot_needed.is_empty() {
-            let since = status
-                .reboot_since
-                .map(|at| format!(" since {}", self.time(at)))
-                .unwrap_or_default();
-            let why = abbreviated_list(status.reboot_needed.iter().map(String::as_str), 3);
-            self.field("Reboot", Tone::Warning, &format!("pending{since}: {why}"));
+        // An overdue reboot is an incident.
+        if own.find_verdict(VerdictCode::RebootOverdue).is_none()
+            && let Some(reboot) = own.describe_pending_reboot(self.now, &self.zone)
+        {
+            self.field("Reboot", Tone::Warning, &reboot);
         }
         self.next_turn(own);
         if let Some(last) = last_update {
@@ -231,7 +241,8 @@ impl Screen {
         }
     }
 
-    pub(crate) fn explain(&mut self, own: &OwnMachine) {
+    /// Writes `rebootctl explain`.
+    pub fn explain(&mut self, own: &OwnMachine) {
         let fleet = own.as_fleet();
         let incidents = find_incidents(&fleet, self.now, own.unchecked_after);
         let (main, others) = self.begin_machine(own, &fleet, &incidents);
@@ -241,12 +252,23 @@ impl Screen {
         for incident in &incidents {
             self.incident(incident);
         }
-        for verdict in &others {
+        let (warnings, mut facts): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|verdict| verdict.may_block_updates());
+        // The reasons of the reboot name these services.
+        let is_reboot_told = [VerdictCode::RebootPending, VerdictCode::RebootOverdue]
+            .into_iter()
+            .any(|code| own.find_verdict(code).is_some());
+        facts.retain(|verdict| !(is_reboot_told && verdict.has_code(VerdictCode::StaleReboot)));
+        for verdict in warnings {
             let (tone, label) = label_verdict(&verdict.code);
             let since =
                 verdict.since.map(|at| format!(" (since {})", self.time(at))).unwrap_or_default();
             self.headline("", tone, &format!("Also: {label}{since}"));
             self.sentence(&verdict.text);
+        }
+        self.gap();
+        for verdict in facts {
+            self.bullet(&verdict.text);
         }
         self.gap();
         let codes =
