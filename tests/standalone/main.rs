@@ -7,5 +7,6 @@ mod core_cases;
 mod core_table;
 mod fuzzing;
 mod obstacles;
+mod one_machine;
 mod released;
 mod stored_jobs;

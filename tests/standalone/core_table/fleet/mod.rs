@@ -3,7 +3,7 @@
 
 mod at_a_glance;
 mod availability;
-pub(super) mod builders;
+pub(crate) mod builders;
 mod duplicates;
 mod fixes;
 mod forecast;
