@@ -18,7 +18,7 @@ use std::{collections::BTreeSet, time::Duration};
 use lockkeeper_core::{
     change::Change,
     cycle::{
-        event::Event,
+        event::{AdminRequest, Event},
         explain::explain_agent_state,
         invariants::every_wait_has_a_reason,
         policy::{Mode, Policy},
@@ -40,7 +40,9 @@ use support::builders::{NIGHT, boot, now, policy};
 use crate::{
     machine::{self, SimulatedRelease, image_release, package_release},
     next_actions::{self, FaultKinds},
-    world::{Action, Implementation, ModelResult, Violation, World, WorldConfig, node_name},
+    world::{
+        Action, EffectFault, Implementation, ModelResult, Violation, World, WorldConfig, node_name,
+    },
 };
 
 /// The number of phases in the update cycle.
@@ -365,6 +367,45 @@ fn image_is_tried_once_and_then_kept_or_rolled_back() {
         assert_eq!((machine.boot, machine.installed, machine.on_trial), (boots, installed, false));
         assert_eq!(world.slots.halt.is_some(), bad);
     }
+}
+
+#[test]
+fn an_update_that_has_failed_after_a_requested_reboot_is_tried_again_with_a_reboot() {
+    let simulation = Simulation {
+        nodes: 1,
+        max_slots: 1,
+        releases: vec![(false, false, false)],
+        start_offset_secs: 3600,
+        fault_level: 0,
+        choices: Vec::new(),
+    };
+    let setup = world_config(&simulation, checked_implementation());
+    let fresh = State::new("nonce".to_owned(), boot(1), now(NIGHT, 0));
+    let mut world = World::new(&setup, vec![fresh], 1, 0);
+    world.try_action(&setup, Action::Halt).unwrap();
+    (0..20).for_each(|_| run_round(&mut world, &setup, 0).unwrap());
+    for action in [Action::AdminRequest(0, AdminRequest::Reboot { now: true }), Action::Resume] {
+        world.try_action(&setup, action).unwrap();
+    }
+    for _ in 0..600 {
+        // No health check can run after the first reboot.
+        if world.phase_name(0) == "verifying"
+            && world.nodes[0].agent.state.denied.is_empty()
+            && world.nodes[0].machine.boot == 2
+            && world.nodes[0].agent.state.quarantine.retries.is_empty()
+        {
+            world.try_action(&setup, Action::Advance(3_600_000)).unwrap();
+            let id = world.nodes[0].agent.in_flight[0].id;
+            for action in
+                [Action::InjectFault(0, id, EffectFault::NotExecuted), Action::Deliver(0, id)]
+            {
+                world.try_action(&setup, action).unwrap();
+            }
+        } else {
+            run_round(&mut world, &setup, 0).unwrap();
+        }
+    }
+    run_until_converged(world, &setup).unwrap();
 }
 
 /// Generates simulations from a fixed seed, so that they are identical in every test run.

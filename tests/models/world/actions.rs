@@ -190,7 +190,10 @@ impl World {
             return violation(format!("{} reboots in {phase}", node_name(n)));
         }
         let updates = node.agent.state.phase.job_holding_slot().is_some_and(|job| job.at_boot);
-        let has_reason = node.machine.needs_reboot || node.machine.kernels.trial.is_some();
+        // An update that has failed after a reboot is tried again with one.
+        let is_retry = node.agent.state.quarantine.retries.iter().any(|one| one.proof.needs_reboot);
+        let has_reason =
+            node.machine.needs_reboot || node.machine.kernels.trial.is_some() || is_retry;
         if !has_reason && !node.machine.reboot_requested && !updates {
             return violation(format!("{} reboots for no reason", node_name(n)));
         }
