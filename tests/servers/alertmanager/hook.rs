@@ -83,6 +83,18 @@ fn only_this_machines_names_match_and_as_plain_text() {
 }
 
 #[test]
+fn settings_may_have_commas_and_the_line_ends_of_windows() {
+    let server = Alertmanager::start();
+    let machine = Machine::new("web-1", &server.url);
+    machine.configure(&server.url, "\r\nALERTMANAGER_NAMES=shop,blog\r\n\r");
+    for instance in ["blog:9100", "shop:9100"] {
+        server.fire("Down", "instance", instance);
+    }
+    machine.run(&["pre-apply"]);
+    assert_eq!(server.silenced("instance"), ["blog:9100", "shop:9100"]);
+}
+
+#[test]
 fn a_failure_ends_the_silence_and_its_rollback_gets_none() {
     let server = Alertmanager::start();
     let machine = Machine::new("web-1", &server.url);

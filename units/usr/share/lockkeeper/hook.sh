@@ -30,6 +30,10 @@ misplaced() {
 }
 
 set -a
-# shellcheck source=/dev/null
-[ ! -e "$config" ] || . "$config"
+if grep -qs "$(printf '\r')" "$config"; then
+    eval "$(tr -d '\r' < "$config")"
+elif [ -e "$config" ]; then
+    # shellcheck source=/dev/null
+    . "$config"
+fi
 set +a
