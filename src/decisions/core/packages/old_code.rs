@@ -1,7 +1,7 @@
 //! A fix is complete when its version is installed and nothing runs the old code. This module finds
 //! the packages of which something still does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     deb_version::compare_deb_versions,
@@ -14,7 +14,7 @@ use crate::{
         reason::RebootReason,
         stale::{ProcessRole, StaleProcess, hosts_other_workloads, split_user_service},
     },
-    text::{shell_operand, shell_quote},
+    text::{abbreviated_list, shell_operand, shell_quote},
 };
 
 /// For each binary package, a clause that says what still runs its old code. A unit is its first word.
@@ -24,20 +24,29 @@ pub type OldCode = BTreeMap<String, String>;
 const PASSING_UNITS: [&str; 4] =
     ["session-*.scope", "user@*", "*getty*", "lockkeeper-executor.service"];
 
-/// Says that `process` runs old code, and what ends that. Returns `None` if it ends by itself.
-fn describe_process(process: &StaleProcess) -> Option<String> {
+/// Names what runs the code of `process`. Returns `None` if that ends by itself.
+fn name_user(process: &StaleProcess) -> Option<String> {
     let is_passing = |unit: &&String| matches_any_glob(&PASSING_UNITS.map(str::to_owned), unit);
     if process.role == ProcessRole::Member {
         process.unit.as_ref().filter(|unit| !is_passing(unit))?;
     }
-    let Some(unit) = process.unit_to_restart() else {
-        return Some(format!(
-            "the program {} (process {}) still uses its old files, until you restart it or reboot",
-            process.name, process.pid
-        ));
-    };
-    let end = if restart_command(&unit).is_some() { "it is restarted" } else { "the next reboot" };
-    Some(format!("{unit} still uses its old files, until {end}"))
+    let program = || format!("the program {} (process {})", process.name, process.pid);
+    Some(process.unit_to_restart().unwrap_or_else(program))
+}
+
+/// Says that `users` run a package's old code, and what ends that.
+fn describe_users(users: &BTreeSet<&str>) -> String {
+    let is_unit = |user: &str| !user.contains(' ');
+    if let Some(unit) = users.iter().find(|user| is_unit(user) && restart_command(user).is_none()) {
+        return format!("{unit} still uses its old files, until the next reboot");
+    }
+    let names = abbreviated_list(users.iter().copied(), 2);
+    match users.len() {
+        1 if is_unit(&names) => format!("{names} still uses its old files, until it is restarted"),
+        1 => format!("{names} still uses its old files, until you restart it or reboot"),
+        // The comma after the first name keeps `restart_command` from advising only that one.
+        _ => format!("{names} still use its old files, until you restart them or reboot"),
+    }
 }
 
 /// Returns the command that restarts the service with which a `clause` of [`OldCode`] begins, unless that would
@@ -54,20 +63,20 @@ pub fn restart_command(clause: &str) -> Option<String> {
     Some(format!("systemctl{manager} restart {}", shell_operand(service)))
 }
 
-/// Returns a clause about each replaced file that is in use, by the paths under which a package may have it now.
+/// Returns the users of each replaced file, by the paths under which a package may have it now.
 #[must_use]
-pub fn users_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
-    for (process, clause) in stale.iter().filter_map(|one| Some((one, describe_process(one)?))) {
+pub fn users_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut found = BTreeMap::<_, BTreeSet<_>>::new();
+    for (process, user) in stale.iter().filter_map(|one| Some((one, name_user(one)?))) {
         for file in &process.files {
             let file = file.trim_end_matches(".dpkg-new").trim_end_matches(".dpkg-tmp");
             // `libz.so.1.2.13` may have become `libz.so.1.3`, but the link `libz.so.1` stays.
             let link = file.split_once(".so.").and_then(|(name, version)| {
                 Some(format!("{name}.so.{}", version.split_once('.')?.0))
             });
-            found.extend(
-                link.into_iter().chain([file.to_owned()]).map(|path| (path, clause.clone())),
-            );
+            for path in link.into_iter().chain([file.to_owned()]) {
+                found.entry(path).or_default().insert(user.clone());
+            }
         }
     }
     found
@@ -76,15 +85,16 @@ pub fn users_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, String
 /// Returns the packages that own the `replaced` files.
 #[must_use]
 pub fn of_replaced_files(
-    replaced: &BTreeMap<String, String>,
+    replaced: &BTreeMap<String, BTreeSet<String>>,
     owners: &BTreeMap<String, Vec<String>>,
 ) -> OldCode {
-    let mut found = OldCode::new();
-    for (file, clause) in replaced {
-        let packages = owners.get(file).into_iter().flatten();
-        found.extend(packages.map(|package| (package.clone(), clause.clone())));
+    let mut found = BTreeMap::<&String, BTreeSet<&str>>::new();
+    for (file, users) in replaced {
+        for package in owners.get(file).into_iter().flatten() {
+            found.entry(package).or_default().extend(users.iter().map(String::as_str));
+        }
     }
-    found
+    found.into_iter().map(|(package, users)| (package.clone(), describe_users(&users))).collect()
 }
 
 /// Returns the packages of the kernels that are newer than the `running` one, for whatever reason
@@ -171,11 +181,14 @@ mod tests {
         ] {
             let (name, unit) = ("app".to_owned(), Some(unit.to_owned()));
             let process = StaleProcess { pid: 7, name, unit, role, files: Vec::new() };
-            let clause = describe_process(&process).unwrap();
+            let clause = describe_users(&[&*name_user(&process).unwrap()].into());
             assert!(clause.starts_with(start), "{clause}");
             assert_eq!(clause.ends_with("reboot"), command.is_empty(), "{clause}");
             assert_eq!(restart_command(&clause).unwrap_or_default(), command);
         }
+        let several = describe_users(&["a.service", "b.service", "c.service"].into());
+        assert!(several.starts_with("a.service, b.service and 1 more still use "), "{several}");
+        assert_eq!(restart_command(&several), None);
     }
 
     #[test]

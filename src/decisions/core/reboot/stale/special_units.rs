@@ -84,7 +84,10 @@ const UNITS_NEEDING_REBOOT: [(&str, &[&str]); 7] = [
 /// restarted; grouped by reason.
 const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 5] = [
     ("a restart would run /etc/rc.local again", &["rc-local.service"]),
-    ("it belongs to a user, who must log in again", &["session-*.scope", "user@*", "user-*"]),
+    (
+        "it belongs to a login, and only its user can start it again",
+        &["session-*.scope", "user@*", "user-*"],
+    ),
     (
         "a user may be logged in through it",
         &["*getty@*", "*getty.service", "incus-agent.service", "lxd-agent.service"],
