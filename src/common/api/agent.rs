@@ -205,6 +205,9 @@ pub struct LockHolderDoc {
     pub release: Option<String>,
     /// Whether the holder has kept the slot for longer than it expected to.
     pub overdue: bool,
+    /// Whether the slot was taken with `rebootctl lock`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub manual: bool,
 }
 
 /// A node that is waiting in the queue for a lock slot.
@@ -311,6 +314,7 @@ impl LockGroupDoc {
                     phase: activity(&h.node).phase,
                     release: h.release.clone(),
                     overdue: h.overdue,
+                    manual: h.is_manual(),
                 })
                 .collect(),
             queue: view

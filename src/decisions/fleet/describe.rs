@@ -191,6 +191,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         security_limit: Some(inputs.security_limit.as_secs()),
         documents: inputs.documents.clone(),
         takes_no_slot: false,
+        is_off: policy.mode == Mode::Off,
         takes_orders: policy.accepts_orders && policy.mode == Mode::Active,
         rollback: find_rollback(inputs),
         quarantine: Some(state.quarantine_status()),

@@ -172,6 +172,9 @@ pub struct NodeUpdateStatus {
     pub documents: DocumentRefs,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub takes_no_slot: bool,
+    /// Its strategy is `off`, so it refuses to install or reboot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_off: bool,
     /// How far the machine has got with the fleet's latest order.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<RequestStatus>,

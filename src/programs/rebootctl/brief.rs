@@ -50,7 +50,10 @@ pub fn login_message(
     dormant.retain(|incident| incident.entry.is_none() || incident.severity() > Severity::Info);
     let (under_way, pending) = match own {
         Some(own) if own.record.service == SERVICE_STATUS_IN_SERVICE => {
-            (None, [pending_reboot(own, now, zone), waiting_security_updates(own, now, zone)])
+            let is_told =
+                incidents.iter().any(|one| one.tells(VerdictCode::SecurityPending.code()));
+            let fixes = waiting_security_updates(own, now, zone).filter(|_| !is_told);
+            (None, [pending_reboot(own, now, zone), fixes])
         }
         Some(own) if open.is_empty() => {
             let text = own.status.verdict.text.summary();

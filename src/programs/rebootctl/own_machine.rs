@@ -88,12 +88,17 @@ impl OwnMachine {
 
 fn view_of(lock: &LockGroupDoc) -> LockGroupView {
     let mut view = LockGroupView::default();
+    view.slots.max = lock.max;
     (view.slots.halt, view.slots.more_halts) = (lock.halt.clone(), lock.more_halts.clone());
     view.slots.holders.extend(lock.holders.iter().map(|holder| LockSlotHolder {
         node: holder.node.clone(),
         name: holder.name.clone(),
         // A slot without one was taken by hand.
-        nonce: if holder.phase == "steady" { String::new() } else { holder.node.clone() },
+        nonce: if holder.manual || holder.phase == "steady" {
+            String::new()
+        } else {
+            holder.node.clone()
+        },
         since: holder.since,
         reason: holder.reason.clone(),
         release: holder.release.clone(),

@@ -420,6 +420,7 @@ mod tests {
             phase: "verifying".to_owned(),
             release: None,
             overdue: false,
+            manual: false,
         };
         LockGroupDoc {
             available: 0,

@@ -22,7 +22,7 @@ mod events;
 mod every_kind;
 mod expected;
 mod failures;
-pub(crate) mod fleet;
+mod fleet;
 mod golden;
 mod halted_queues;
 mod invariants;

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper_api::agent::QuarantineDoc;
+use lockkeeper_api::agent::{LockHolderDoc, QuarantineDoc};
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
@@ -16,7 +16,6 @@ use lockkeeper_core::{
         step::{Step, step},
     },
     health::Evidence,
-    lock::semaphore::LockSlotHolder,
     packages::{named::NamedPackages, version::SoftwareVersions},
     quarantine::Quarantine,
     time::Now,
@@ -25,6 +24,7 @@ use lockkeeper_fleet::{
     cycle_recorder::CycleRecorder,
     describe::{NodeRecordInputs, build_node_record},
     documents::{DocumentId, DocumentRefs},
+    esm::EsmFixes,
     incidents::find_incidents,
     messages::{
         digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
@@ -55,8 +55,8 @@ pub struct Server {
     pub host: Host,
     pub policy: Policy,
     pub quarantine: Quarantine,
-    /// Somebody who has taken the only slot by hand.
-    pub slot_holder: Option<LockSlotHolder>,
+    /// Somebody has run `rebootctl lock`.
+    pub is_locked: bool,
     /// The messages that it has sent, if anybody reads them.
     pub mails: Option<Vec<Notification>>,
     state: State,
@@ -74,7 +74,7 @@ pub struct Server {
 
 impl Server {
     pub fn new() -> Self {
-        let (host, quarantine, slot_holder, mails, effects) = Default::default();
+        let (host, quarantine, is_locked, mails, effects) = Default::default();
         let (pending, recorder, log, timeline, outbox) = Default::default();
         Self {
             policy: Policy { continues_after_rollback: true, ..builders::policy("web-1") },
@@ -84,7 +84,7 @@ impl Server {
             booted: 0,
             host,
             quarantine,
-            slot_holder,
+            is_locked,
             mails,
             effects,
             pending,
@@ -141,7 +141,7 @@ impl Server {
 
     fn run_effects(&mut self) {
         while let Some((id, effect)) = self.effects.pop_front() {
-            if matches!(effect, Effect::AcquireSlot { .. }) && self.slot_holder.is_some() {
+            if matches!(effect, Effect::AcquireSlot { .. }) && self.is_locked {
                 return self.effects.push_back((id, effect));
             } else if let Effect::Reboot(_) = effect {
                 self.reboot();
@@ -260,6 +260,7 @@ impl Server {
             groups: &["default".to_owned()],
             versions: &SoftwareVersions::default(),
             taken_back: &[],
+            esm_fixes: &EsmFixes::default(),
             pace: NodeTimings { check: 3000, ..NodeTimings::default() },
             security: security.as_ref(),
             security_limit: Duration::from_secs(7 * DAY.unsigned_abs()),
@@ -280,6 +281,16 @@ impl Server {
         (status.verdict, status.also) = (explanation.verdict, explanation.also);
         "reboot".clone_into(&mut status.strategy);
         status.staged = state.staged.as_ref().map(|staged| staged.plan.clone());
+        status.locks[0].holders.extend(self.is_locked.then(|| LockHolderDoc {
+            node: policy.node.clone(),
+            name: policy.name.clone(),
+            since: now.wall,
+            reason: String::new(),
+            phase: state.phase.name().to_owned(),
+            release: None,
+            overdue: false,
+            manual: true,
+        }));
         status.kept_back.clone_from(&state.preparation.kept_back);
         (status.last_check, status.reboot_since) = (state.preparation.last_ok, state.reboot_since);
         if let Evidence::Yes { reasons } = &state.reboot_needed {
@@ -288,15 +299,8 @@ impl Server {
         own
     }
 
-    /// Returns the machine as a fleet of one.
-    pub fn fleet(&mut self) -> lockkeeper_fleet::overview::Fleet {
-        let mut fleet = self.own_machine().as_fleet();
-        fleet.groups.get_mut("default").unwrap().slots.holders.extend(self.slot_holder.clone());
-        fleet
-    }
-
     fn send_mails(&mut self) {
-        let (fleet, now) = (self.fleet(), self.now().wall);
+        let (fleet, now) = (self.own_machine().as_fleet(), self.now().wall);
         let mail = Destination::only(NotifyTransport::Mail);
         let incidents = find_incidents(&fleet, now, Some(DEFAULT_UNCHECKED_AFTER));
         self.outbox.queue_incidents(&fleet, &incidents, std::slice::from_ref(&mail), now);
@@ -307,7 +311,7 @@ impl Server {
     }
 
     pub fn digest(&mut self, since: Timestamp) -> Option<Notification> {
-        let fleet = self.fleet();
+        let fleet = self.own_machine().as_fleet();
         let mut cycles = DigestCycles::new(&fleet, since, self.now().wall);
         let log = PublishedLog::new(self.log.clone(), Timestamp::UNIX_EPOCH);
         cycles.add_log(DocumentId::of(""), &serde_json::to_string(&log).unwrap());

@@ -9,7 +9,6 @@ use lockkeeper_core::{
         request::InstallRequest,
     },
     health::Evidence,
-    lock::semaphore::LockSlotHolder,
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
         version::NamedVersion,
@@ -66,6 +65,10 @@ fn blocked(kind: CycleBlockerKind) -> Case {
     })
 }
 
+fn turn_on(server: &mut Server) {
+    server.policy.mode = Mode::Active;
+}
+
 fn unblock(server: &mut Server) {
     server.host.blockers.clear();
 }
@@ -81,11 +84,9 @@ fn used_by(unit: &'static str, role: ProcessRole) -> Case {
 fn causes_of_waits() -> Vec<Case> {
     vec![
         case("no window", |server| server.policy.schedule.windows[0].months = vec![12]),
-        case("strategy off", |server| server.policy.mode = Mode::Off),
-        case("a slot taken by hand", |server| {
-            let holder = crate::core_table::fleet::builders::holder("alice", false);
-            server.slot_holder = Some(LockSlotHolder { nonce: String::new(), ..holder });
-        }),
+        case("strategy off", |server| server.policy.mode = Mode::Off)
+            .and("Remove any strategy", turn_on),
+        case("a slot taken by hand", |server| server.is_locked = true),
         case("an inhibitor", |server| server.host.inhibitor = Some("backup"))
             .and("End what inhibits", |server| server.host.inhibitor = None),
         blocked(CycleBlockerKind::Users),
@@ -104,6 +105,16 @@ fn causes_of_overdue_fixes() -> Vec<Case> {
     let own = [
         kept_back(Code::Age),
         kept_back(Code::Canary),
+        case("too young, and strategy off", |server| {
+            (kept_back(Code::Age).cause)(server);
+            server.policy.mode = Mode::Off;
+        })
+        .and("Remove any strategy", turn_on),
+        case("old code in several services", |server| {
+            server.host.never = vec!["db*".to_owned()];
+            let units = ["db.service", "db-2.service", "db-3.service"];
+            server.host.archive[0].users = units.map(|unit| (unit, ProcessRole::Member)).into();
+        }),
         kept_back(Code::ConvertsData),
         kept_back(Code::Failed),
         kept_back(Code::RolledBack),
@@ -157,8 +168,8 @@ fn run(server: &mut Server, command: &str) {
         }
         "rebootctl check" => server.send(Event::Admin(AdminRequest::Check)),
         "rebootctl reboot --now" => server.send(Event::Admin(AdminRequest::Reboot { now: true })),
-        "rebootctl init" => server.policy.mode = Mode::Active,
-        "rebootctl unlock alice" => server.slot_holder = None,
+
+        "rebootctl unlock" => server.is_locked = false,
         "rebootctl quarantine lift sudo" => {
             let lift = QuarantineChange::Lift(Lift::new("sudo", ("root", ""), server.now().wall));
             server.quarantine = server.quarantine.with_change(&lift).unwrap();
@@ -172,7 +183,7 @@ fn run(server: &mut Server, command: &str) {
 }
 
 fn step_of(server: &mut Server, is_alarm: fn(&str) -> bool) -> Option<NextStep> {
-    let (fleet, now) = (server.fleet(), server.now().wall);
+    let (fleet, now) = (server.own_machine().as_fleet(), server.now().wall);
     let mut incidents = find_incidents(&fleet, now, Some(DEFAULT_UNCHECKED_AFTER));
     incidents.retain(|incident| incident.problems().any(|problem| is_alarm(&problem.id)));
     incidents.pop().map(|incident| incident.step)

@@ -101,9 +101,9 @@ impl<'a> Incident<'a> {
             Some(VerdictCode::Halted) if !self.halted_groups.is_empty() => true,
             Some(VerdictCode::Quarantined) if self.entry.is_some() => true,
             Some(VerdictCode::Failed | VerdictCode::Undoing) if self.is_pending => true,
-            Some(VerdictCode::SecurityPending) => {
-                self.causes.iter().any(|problem| problem.kind == ProblemKind::SecurityOverdue)
-            }
+            Some(
+                VerdictCode::SecurityPending | VerdictCode::AgeWaits | VerdictCode::CanaryWaits,
+            ) => self.causes.iter().any(|problem| problem.kind == ProblemKind::SecurityOverdue),
             code => code.is_some() && self.problems().any(|problem| problem.verdict == code),
         }
     }

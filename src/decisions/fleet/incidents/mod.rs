@@ -221,7 +221,7 @@ impl<'a> Incident<'a> {
         if !fleet.is_standalone {
             self.effects.push(format!("{}.", problem.headline()));
         } else if problem.kind != ProblemKind::Unchecked {
-            self.effects.push(format!("{}.", problem.title()));
+            self.effects.push(format!("As a result: {}.", problem.condition().label));
         }
         if let Some(entry) =
             self.entry.filter(|_| problem.kind == ProblemKind::SecurityOverdue && self.is_dormant())

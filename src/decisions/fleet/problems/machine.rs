@@ -87,7 +87,7 @@ pub(super) fn find_symptoms(
     if let Some(work) =
         waiting.filter(|work| own_now.duration_since(work.since) > UPDATE_WAIT_LIMIT)
     {
-        let text = format!("{} ({})", work.subject, machine.verdict());
+        let text = format!("{} ({})", work.subject, machine.label().1);
         found.push(symptom(ProblemKind::UpdateOverdue, Severity::Warning, Some(work.since), text));
     }
     found
@@ -142,9 +142,9 @@ fn find_overdue_security_updates(
             Some(WaitCause::OldCode { text }) if !text.is_empty() => format!("; {text}"),
             Some(WaitCause::OldCode { .. }) => "; it is unknown whether old code runs".to_owned(),
             Some(WaitCause::NotOffered) => String::new(),
-            Some(WaitCause::Planned) | None => format!(" ({})", machine.verdict()),
+            Some(WaitCause::Planned) | None => format!(" ({})", machine.label().1),
         };
-        let text = format!("waiting for more than {limit}: {packages}{why}");
+        let text = format!("{packages}, for more than {limit}{why}");
         symptom(ProblemKind::SecurityOverdue, Severity::Warning, Some(wait.since), text)
     })
 }

@@ -88,38 +88,47 @@ impl Wait {
                 NextStep::for_condition(fleet, reboot, names, &"".into())
             }),
             Self::Restart(command) => {
-                run("To restart it", &format!("{command} && rebootctl check"))
+                run("To end the old code", &format!("{command} && rebootctl check"))
             }
-            Self::KeptBack(package, code) => step_to_release(fleet, names, package, code),
+            Self::KeptBack(package, code) => step_to_turn_on(fleet, machine, names)
+                .unwrap_or_else(|| step_to_release(fleet, names, package, code)),
             Self::Source => run("Once its mirror has the fix", "rebootctl check"),
             Self::Unknown => run("To see what they wait for", "rebootctl explain"),
         }
     }
 }
 
+/// Returns the step for a machine that installs nothing, whatever else is in the way.
+fn step_to_turn_on(fleet: &Fleet, machine: &FleetMachine, names: &[&str]) -> Option<NextStep> {
+    let is_off = machine.report()?.is_off || machine.verdict() == VerdictCode::StrategyOff.code();
+    let command =
+        if fleet.is_standalone { "rebootctl init" } else { "systemctl reload lockkeeperd" };
+    let advice = "Remove any strategy = \"off\" from /etc/lockkeeper. To turn updates on";
+    is_off.then(|| NextStep::run(fleet, names, advice, command))
+}
+
 /// Returns the step for a machine on which a request would not begin a cycle, or is not needed.
 fn step_to_begin(fleet: &Fleet, machine: &FleetMachine, names: &[&str]) -> Option<NextStep> {
-    let run = |advice: &str, command: &str| Some(NextStep::run(fleet, names, advice, command));
     let verdict = VerdictCode::parse(machine.verdict())?;
+    let views = machine.groups().iter().filter_map(|group| fleet.groups.get(group));
+    let mut full = views.filter(|view| view.slots.holders.len() >= view.slots.max as usize);
+    let by_hand = full.find_map(|view| view.slots.holders.iter().find(|one| one.is_manual()));
+    if let Some(step) = step_to_turn_on(fleet, machine, names) {
+        return Some(step);
+    } else if let Some(holder) = by_hand {
+        let operand = if fleet.is_standalone {
+            String::new()
+        } else {
+            format!(" {}", shell_operand(&holder.node))
+        };
+        let advice = format!("To end the `rebootctl lock` of {}", holder.name);
+        return Some(NextStep::run(fleet, &[], &advice, format!("rebootctl unlock{operand}")));
+    }
     match verdict {
         _ if machine.service() != SERVICE_STATUS_IN_SERVICE => {
             Some(NextStep::nothing("the machine is being updated"))
         }
-        VerdictCode::StrategyOff if fleet.is_standalone => {
-            run("To have lockkeeper install updates", "rebootctl init")
-        }
-        VerdictCode::StrategyOff => run(
-            "Update by hand, or change the strategy \"off\". To apply that",
-            "systemctl reload lockkeeperd",
-        ),
-        VerdictCode::Queued => {
-            let views = machine.groups().iter().filter_map(|group| fleet.groups.get(group));
-            let by_hand = views.flat_map(|view| &view.slots.holders).find(|one| one.is_manual());
-            Some(by_hand.map_or_else(
-                || NextStep::nothing("the machine is waiting for its turn"),
-                |holder| NextStep::past_missing_machine(fleet, &holder.node, &holder.name),
-            ))
-        }
+        VerdictCode::Queued => Some(NextStep::nothing("the machine is waiting for its turn")),
         // A blocker has no incident of its own in its first day.
         _ => {
             let is_obstacle = |code: VerdictCode| code.condition().holds_up == Some(Work::Cycle);

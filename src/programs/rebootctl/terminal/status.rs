@@ -44,7 +44,12 @@ impl OwnMachine {
         let mut names = Vec::new();
         for (lock, place) in self.status.locks.iter().filter_map(|lock| Some((lock, ahead(lock)?)))
         {
-            names.extend(lock.holders.iter().map(|holder| holder.name.as_str()));
+            names.extend(
+                lock.holders
+                    .iter()
+                    .filter(|holder| holder.node != *own)
+                    .map(|holder| holder.name.as_str()),
+            );
             names.extend(lock.queue[..place].iter().map(|ticket| ticket.name.as_str()));
         }
         let mut seen = BTreeSet::new();
@@ -174,8 +179,9 @@ impl Screen {
             self.incident(incident);
         }
 
-        let has_manual_slot =
-            |lock: &&LockGroupDoc| !lock.holders.is_empty() && status.phase == "steady";
+        let has_manual_slot = |lock: &&LockGroupDoc| {
+            lock.holders.iter().any(|holder| holder.manual || status.phase == "steady")
+        };
         for lock in status.locks.iter().filter(|lock| status.shares_lock() || has_manual_slot(lock))
         {
             self.lock(lock, status.locks.len() > 1);

@@ -3,7 +3,7 @@
 
 mod at_a_glance;
 mod availability;
-pub(crate) mod builders;
+pub(super) mod builders;
 mod duplicates;
 mod fixes;
 mod forecast;
