@@ -115,6 +115,7 @@ OUTDATED = {
     "daemons-12": ("bookworm", DAEMONS),
     "daemons-13": ("trixie", DAEMONS),
     "databases": ("bookworm", f"{MINIMAL} less mariadb-server redis-server"),
+    "old-code": ("bookworm", f"{MINIMAL} cron dbus-user-session unattended-upgrades"),
 }
 for _kind, (_suite, _packages) in OUTDATED.items():
     SUITES[_kind], PACKAGES[_kind] = _suite, _packages
