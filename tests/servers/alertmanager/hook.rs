@@ -92,6 +92,19 @@ fn settings_may_have_commas_and_the_line_ends_of_windows() {
     }
     machine.run(&["pre-apply"]);
     assert_eq!(server.silenced("instance"), ["blog:9100", "shop:9100"]);
+    machine.configure(&server.url, "ALERTMANAGER_NAMES=shop");
+    machine.run(&["in-service", "pre-apply"]);
+    assert_eq!(server.silenced("instance"), ["shop:9100"], "the last silence is still active");
+}
+
+#[test]
+fn settings_that_the_shell_cannot_run_keep_no_machine_out_of_service() {
+    let server = Alertmanager::start();
+    let machine = Machine::new("web-1", &server.url);
+    machine.run(&["pre-apply"]);
+    machine.configure(&server.url, "ALERTMANAGER_AFTER = 600");
+    machine.run(&["pre-reboot", "in-service"]);
+    assert!(machine.warning().unwrap().contains("cannot read the settings"));
 }
 
 #[test]
