@@ -320,6 +320,14 @@ fn choose_user_service_action(
     if !matches_any_glob(&rules.users, user) {
         return (StaleUnitAction::Leave, "its user is not in workloads.users".to_owned());
     }
+    let name = format!("{user}/{service}");
+    // The lists may have the name with its user, or without.
+    if [&rules.never, &rules.ignore, &rules.by_reboot]
+        .iter()
+        .any(|list| matches_any_glob(list, &name))
+    {
+        return (StaleUnitAction::Leave, "your settings exempt it".to_owned());
+    }
     let facts =
         ServiceRestartFacts { load_state: "loaded".to_owned(), ..ServiceRestartFacts::default() };
     let restarted = Vec::from_iter(is_restarted.then(|| service.to_owned()));

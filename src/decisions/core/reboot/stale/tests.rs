@@ -6,7 +6,7 @@ fn sample_restart_rules() -> StaleRestartRules {
     let patterns = |list: &[&str]| list.iter().map(|w| (*w).to_owned()).collect();
     StaleRestartRules {
         mode: StaleRestartMode::Auto,
-        never: patterns(&["sql*"]),
+        never: patterns(&["sql*", "alice/own.service"]),
         by_reboot: patterns(&["mail.service"]),
         ignore: patterns(&["scratch.service"]),
         users: patterns(&["alice"]),
@@ -255,6 +255,7 @@ fn a_listed_users_service_is_restarted_and_never_reboots_the_machine() {
         (("alice", "dbus.service"), Leave),
         (("alice", "done.service"), Leave),
         (("alice", "mail.service"), Leave),
+        (("alice", "own.service"), Leave),
         (("alice", "sql.service"), Leave),
         (("alice", "web.service"), Restart),
         (("bob", "web.service"), Leave),
