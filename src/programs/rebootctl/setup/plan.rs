@@ -393,13 +393,13 @@ mod tests {
         let (keep, replace) = (["--keep-unattended-upgrades"], ["--replace-unattended-upgrades"]);
         let (working, paused) = ([(OURS, "strategy = \"reboot\"")], [(OURS, "strategy = \"off\"")]);
         for (found, expected) in [
-            (init(&[], at_one(), &[]), "reboot; daily 03:00-05:00; o=Vendor; replaced."),
+            (init(&[], at_one(), &[]), "reboot; daily 03:00-05:00; from Vendor; replaced."),
             (
                 init(&[], at_one(), &["--window=any", "--updates=all"]),
                 "reboot; any; all; replaced.",
             ),
             (init(&working, at_one(), &[]), "reboot; any; distribution."),
-            (init(&working, at_one(), &replace), "; o=Vendor; replaced."),
+            (init(&working, at_one(), &replace), "; from Vendor; replaced."),
             (init(&paused, at_one(), &replace), "nothing would install updates"),
             (init(&[], unknown(), &[]), "cannot replace unattended-upgrades"),
             (init(&[], unknown(), &keep), "reboot; daily 03:00-05:00; distribution."),

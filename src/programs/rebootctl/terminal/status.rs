@@ -274,7 +274,8 @@ impl Screen {
         }
         self.gap();
         for verdict in facts {
-            self.bullet(&verdict.text);
+            let since = verdict.since.map(|at| format!("{}: ", self.time(at))).unwrap_or_default();
+            self.bullet(&verdict.text.after(since));
         }
         self.gap();
         let codes =
