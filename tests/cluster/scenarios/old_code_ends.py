@@ -47,12 +47,12 @@ class Server(SingleServer):
         until("the fix is complete", lambda: not self.login_line(), 60, 0.5, self.login_line)
         assert self.node.explain()["verdict"]["code"] == "up-to-date", self.node.explain()
 
-    def take_step(self, cause: str, expected: str) -> None:
-        """The overdue fix is told with this `cause`, and the login line ends with the `expected` command, which is typed."""
+    def take_step(self, cause: str, expected: str, by_hand: str = ":") -> None:
+        """The overdue fix is told with this `cause`, and the login line ends with the `expected` command, typed after `by_hand`."""
         until(f"it advises {expected}", lambda: self.login_line().endswith(f"run: {expected}"), 30, 0.5, self.status)
         assert re.search(cause, self.status()) and "ecurity updates overdue" in self.status(), self.status()
         assert len(self.login_line()) <= 160, self.login_line()
-        self.node.script(expected)
+        self.node.script(f"{by_hand}; {expected}")
 
     def _clean_up(self) -> None:
         self.lab.repo.security_fixes = set()
@@ -173,8 +173,7 @@ def program_of_a_login_is_named(server: Server) -> None:
     [pid] = server.pids("/srv/bot")
     server.add_fix()
     server.update()
-    until("the program is named", lambda: f"the program bot (process {pid})" in server.status(), 30, 0.5, server.status)
-    server.node.script(f"kill {pid}")
+    server.take_step(rf"the program bot \(process {pid}\)", "rebootctl check", f"kill {pid}")
     server.await_no_alarm()
 
 
@@ -187,6 +186,6 @@ def cron_is_not_restarted_in_vain(server: Server) -> None:
     server.add_fix()
     server.update(timeout=180)
     assert (server.main_pid("cron"), node.boot_id) == (cron, boot)
-    server.take_step(r"the program app \(process \d+\)", "rebootctl reboot --now")
-    until("it has rebooted", lambda: node.boot_id not in (None, boot) and node.phase() == "steady", 180, 1)
+    [pid] = server.pids("/srv/app")
+    server.take_step(rf"the program app \(process {pid}\)", "rebootctl check", f"kill {pid}")
     server.await_no_alarm()

@@ -65,6 +65,10 @@ fn blocked(kind: CycleBlockerKind) -> Case {
     })
 }
 
+fn restart_all(server: &mut Server) {
+    server.host.stale.clear();
+}
+
 fn turn_on(server: &mut Server) {
     server.policy.mode = Mode::Active;
 }
@@ -114,7 +118,8 @@ fn causes_of_overdue_fixes() -> Vec<Case> {
             server.host.never = vec!["db*".to_owned()];
             let units = ["db.service", "db-2.service", "db-3.service"];
             server.host.archive[0].users = units.map(|unit| (unit, ProcessRole::Member)).into();
-        }),
+        })
+        .and("Restart what", restart_all),
         kept_back(Code::ConvertsData),
         kept_back(Code::Failed),
         kept_back(Code::RolledBack),
@@ -141,7 +146,7 @@ fn causes_of_overdue_fixes() -> Vec<Case> {
         }),
         used_by("db.service", ProcessRole::Member),
         used_by("dbus.service", ProcessRole::Member),
-        used_by("cron.service", ProcessRole::Program),
+        used_by("cron.service", ProcessRole::Program).and("Restart what", restart_all),
         used_by("user@1001.service", of_bob),
     ];
     causes_of_waits().into_iter().chain(own).collect()

@@ -24,6 +24,9 @@ pub type OldCode = BTreeMap<String, String>;
 const PASSING_UNITS: [&str; 4] =
     ["session-*.scope", "user@*", "*getty*", "lockkeeper-executor.service"];
 
+const UNTIL_REBOOT: &str = "until the next reboot";
+const REBOOT_IS_PENDING: &str = "a reboot is pending";
+
 /// Names what runs the code of `process`. Returns `None` if that ends by itself.
 fn name_user(process: &StaleProcess) -> Option<String> {
     let is_passing = |unit: &&String| matches_any_glob(&PASSING_UNITS.map(str::to_owned), unit);
@@ -38,15 +41,20 @@ fn name_user(process: &StaleProcess) -> Option<String> {
 fn describe_users(users: &BTreeSet<&str>) -> String {
     let is_unit = |user: &str| !user.contains(' ');
     if let Some(unit) = users.iter().find(|user| is_unit(user) && restart_command(user).is_none()) {
-        return format!("{unit} still uses its old files, until the next reboot");
+        return format!("{unit} still uses its old files, {UNTIL_REBOOT}");
     }
     let names = abbreviated_list(users.iter().copied(), 2);
     match users.len() {
-        1 if is_unit(&names) => format!("{names} still uses its old files, until it is restarted"),
-        1 => format!("{names} still uses its old files, until you restart it or reboot"),
+        1 => format!("{names} still uses its old files, until you restart it"),
         // The comma after the first name keeps `restart_command` from advising only that one.
-        _ => format!("{names} still use its old files, until you restart them or reboot"),
+        _ => format!("{names} still use its old files, until you restart them"),
     }
+}
+
+/// Returns whether only a reboot ends the old code that a `clause` of [`OldCode`] tells of.
+#[must_use]
+pub fn needs_reboot(clause: &str) -> bool {
+    clause.ends_with(UNTIL_REBOOT) || clause == REBOOT_IS_PENDING
 }
 
 /// Returns the command that restarts the service with which a `clause` of [`OldCode`] begins, unless that would
@@ -112,9 +120,7 @@ pub fn of_newer_kernels(installed: &[InstalledPackage], running: &str) -> OldCod
         binaries().filter(|part| is_kernel_package(&part.name) && part.version == image.version)
     });
     parts
-        .map(|part| {
-            (part.name.clone(), format!("kernel {running} still runs, until the next reboot"))
-        })
+        .map(|part| (part.name.clone(), format!("kernel {running} still runs, {UNTIL_REBOOT}")))
         .collect()
 }
 
@@ -126,11 +132,7 @@ pub fn of_reboot_reasons(reasons: &[String]) -> OldCode {
         RebootReason::Kernel { next, .. } => Some(format!("linux-image-{next}")),
         RebootReason::Service(_) | RebootReason::Livepatched | RebootReason::Other(_) => None,
     };
-    reasons
-        .iter()
-        .filter_map(package)
-        .map(|name| (name, "a reboot is pending".to_owned()))
-        .collect()
+    reasons.iter().filter_map(package).map(|name| (name, REBOOT_IS_PENDING.to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -183,7 +185,7 @@ mod tests {
             let process = StaleProcess { pid: 7, name, unit, role, files: Vec::new() };
             let clause = describe_users(&[&*name_user(&process).unwrap()].into());
             assert!(clause.starts_with(start), "{clause}");
-            assert_eq!(clause.ends_with("reboot"), command.is_empty(), "{clause}");
+            assert_eq!(needs_reboot(&clause), command.is_empty() && start.contains(".service"));
             assert_eq!(restart_command(&clause).unwrap_or_default(), command);
         }
         let several = describe_users(&["a.service", "b.service", "c.service"].into());

@@ -4,7 +4,10 @@
 use lockkeeper_conditions::condition::{Claim, Condition, Work};
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
-    packages::{kept_back::KeepBackCode, old_code::restart_command},
+    packages::{
+        kept_back::KeepBackCode,
+        old_code::{needs_reboot, restart_command},
+    },
     text::shell_operand,
 };
 
@@ -19,8 +22,8 @@ pub(crate) enum Wait {
     /// The cycle that installs it.
     Cycle,
     Reboot,
-    /// The restart of a service, with its command.
-    Restart(String),
+    /// The restart of a service, with its command, or else of programs or several services.
+    Restart(Option<String>),
     KeptBack(String, KeepBackCode),
     Source,
     /// A later look at what runs, or an agent before 0.5 that does not tell.
@@ -44,14 +47,12 @@ impl Wait {
                 Some(WaitCause::KeptBack { package, code, .. }),
             ) => Self::KeptBack(package, code),
             (ProblemKind::SecurityOverdue, Some(WaitCause::NotOffered)) => Self::Source,
-            (ProblemKind::SecurityOverdue, Some(WaitCause::OldCode { text })) => {
-                match restart_command(&text) {
-                    _ if !report.reboot.is_empty() => Self::Reboot,
-                    Some(command) => Self::Restart(command),
-                    None if text.is_empty() => Self::Unknown,
-                    None => Self::Reboot,
-                }
-            }
+            (ProblemKind::SecurityOverdue, Some(WaitCause::OldCode { text })) => match &*text {
+                _ if !report.reboot.is_empty() || needs_reboot(&text) => Self::Reboot,
+                "" => Self::Unknown,
+                // A reboot could lose a program for good.
+                _ => Self::Restart(restart_command(&text)),
+            },
             (ProblemKind::SecurityOverdue, None) if report.pending_work.is_some() => Self::Cycle,
             (ProblemKind::SecurityOverdue, None) => Self::Unknown,
             _ => return None,
@@ -87,7 +88,10 @@ impl Wait {
                 let reboot = VerdictCode::RebootOverdue.condition();
                 NextStep::for_condition(fleet, reboot, names, &"".into())
             }),
-            Self::Restart(command) => {
+            Self::Restart(None) => {
+                run("Restart what `rebootctl stale` lists. Then", "rebootctl check")
+            }
+            Self::Restart(Some(command)) => {
                 run("To end the old code", &format!("{command} && rebootctl check"))
             }
             Self::KeptBack(package, code) => step_to_turn_on(fleet, machine, names)
