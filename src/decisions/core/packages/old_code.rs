@@ -12,7 +12,10 @@ use crate::{
     glob::matches_any_glob,
     reboot::{
         reason::RebootReason,
-        stale::{ProcessRole, StaleProcess, hosts_other_workloads, split_user_service},
+        stale::{
+            ProcessRole, SYSTEMD_MANAGER_UNIT, StaleProcess, hosts_other_workloads,
+            split_user_service,
+        },
     },
     text::{abbreviated_list, shell_operand, shell_quote},
 };
@@ -34,7 +37,11 @@ fn name_user(process: &StaleProcess) -> Option<String> {
         process.unit.as_ref().filter(|unit| !is_passing(unit))?;
     }
     let program = || format!("the program {} (process {})", process.name, process.pid);
-    Some(process.unit_to_restart().unwrap_or_else(program))
+    // Nothing starts the program of an ordinary scope again, not even a reboot.
+    let is_started_again = |unit: &String| {
+        unit.ends_with(".service") || unit == SYSTEMD_MANAGER_UNIT || hosts_other_workloads(unit)
+    };
+    Some(process.unit_to_restart().filter(is_started_again).unwrap_or_else(program))
 }
 
 /// Says that `users` run a package's old code, and what ends that.
@@ -171,6 +178,7 @@ mod tests {
         for (unit, role, start, command) in [
             ("a@b.service", ProcessRole::Member, "a@b.service ", "systemctl restart 'a@b.service'"),
             ("docker.service", ProcessRole::Member, "docker.service ", ""),
+            ("run-u7.scope", ProcessRole::Member, "the program app (process 7) ", ""),
             ("cron.service", ProcessRole::Program, "the program app (process 7) ", ""),
             ("session-4.scope", ProcessRole::Program, "the program app (process 7) ", ""),
             ("user@1000.service", of_alice("dbus.service"), "alice/dbus.service ", ""),
