@@ -109,9 +109,11 @@ fn find_cause(
                 || (wait.needs_cycle() && causes.any(|cause| cause.kind.stops_updates()))
         };
         let is_cause = |incident: &Incident<'_>| {
-            let is_own =
-                |other: &&Problem<'_>| other.machines.iter().any(|one| one.id == machine.id);
-            incident.problems().filter(is_own).any(|other| wait.is_caused_by(other, record))
+            // The machines are sorted by name, and may be thousands.
+            let is_own = |other: &Problem<'_>| {
+                other.machines.binary_search_by_key(&machine.name, |one| one.name).is_ok()
+            };
+            incident.problems().any(|other| wait.is_caused_by(other, record) && is_own(other))
         };
         let may_be_quarantined = matches!(wait, Wait::KeptBack(..) | Wait::Unknown | Wait::Cycle)
             && problem.verdict.is_none();
