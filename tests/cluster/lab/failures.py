@@ -178,6 +178,12 @@ def status_text(node: Node) -> str:
     return " ".join(terminal.without_colour(terminal.run(node, "status")).split())
 
 
+def login_text(node: Node) -> str:
+    """The login line. If that is shortened, the status follows, to which its ellipsis points."""
+    line = node.rebootctl("status", "--brief", check=False).stdout
+    return f"{line}{status_text(node)}" if "…" in line else line
+
+
 def unit_state(node: Node, unit: str) -> str:
     """What `systemctl is-active` prints."""
     return node.enter("systemctl", "is-active", unit, check=False).stdout.strip()

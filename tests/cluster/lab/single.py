@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Self
 
 from .cases import run_cases
-from .failures import status_text
+from .failures import login_text, status_text
 from .fleet import Lab
 from .node import Node
 from .wait import PATIENCE, always, until
@@ -134,7 +134,7 @@ class SingleServer:
     def await_incident(self, *paths: str) -> None:
         """The loss of these programs is an incident, for which no update is blamed."""
         until(f"the status names {paths}", lambda: all(path in status_text(self.node) for path in paths), 10, 0.5, self._shown)
-        until("the login line names one of them", lambda: any(path in self.login_line() for path in paths), 10, 0.5, self._shown)
+        until("the login line names one of them", lambda: any(path in login_text(self.node) for path in paths), 10, 0.5, self._shown)
         assert not self.is_healthy(), self._shown()
         assert not self.quarantine(), self.quarantine()
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 
 from lab.container_host import HOOK, OUT_OF_SERVICE, OWN_CONFIG, PLAIN, ROLLED_BACK, Host
+from lab.failures import login_text
 from lab.fleet import Lab, on
 from lab.stand_ins import HEALTH_CHECK, PASSWORD, USER, inspect
 from lab.wait import until
@@ -296,7 +297,7 @@ def plain_container_keeps_its_settings(host: Host) -> None:
     assert front["IPAddress"] == "192.0.2.9" and "www" in front["Aliases"] and "inner" in inner["Aliases"]
     assert "lockkeeper.update=true" in host.upkeep("unasked")[1] and "without --rm" in host.upkeep("temporary")[1]
     host.node.look()
-    assert "container unasked: it belongs to no unit" in host.says("status", "--brief"), host.node.verdicts()
+    assert "container unasked: it belongs to no unit" in login_text(host.node), host.node.verdicts()
 
 
 def quadlet_is_updated_and_rolled_back(host: Host) -> None:

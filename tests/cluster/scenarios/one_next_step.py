@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 
 from lab import monitoring, terminal
 from lab.cases import ONLY
-from lab.failures import status_text
+from lab.failures import login_text
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import PORT, SERVICE_UNIT, START_SERVICE, Repo
@@ -70,8 +70,7 @@ class Administrator:
 
         def says() -> str | None:
             line = self.login_line()
-            has_cause = cause in line or ("…" in line and cause in status_text(self.node))
-            return line if expected in line and has_cause else None
+            return line if expected in line and cause in login_text(self.node) else None
 
         line = until(f"it says {cause}", says, 150, 1, self.login_line)
         assert len(line) <= 160, line

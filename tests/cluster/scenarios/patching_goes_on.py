@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from lab import host
+from lab.failures import login_text
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.repo import SERVICE_UNIT, START_SERVICE, Kind
@@ -95,7 +96,7 @@ def file_is_immutable(server: Server, node: Node) -> None:
         server.lab.repo.custom("lab-fixed", "2.0")
         server.lab.publish()
         server.has_said("tries lab-fixed again")
-        assert "Operation not permitted" in node.rebootctl("status", "--brief", check=False).stdout
+        assert "Operation not permitted" in login_text(node)
     finally:
         host.command("chattr", "-i", file)
     await_version(node, "lab-fixed", "2.0")

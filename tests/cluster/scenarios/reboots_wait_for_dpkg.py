@@ -4,6 +4,7 @@ comes then. A unit that finds another reason for one at each boot gets no second
 fails for ever keeps no update away, but its reboot.
 """
 
+from lab.failures import login_text
 from lab.fleet import Lab
 from lab.node import Node
 from lab.repo import Kind
@@ -45,7 +46,7 @@ def scenario(lab: Lab) -> None:
     node.script(f"systemctl kill --signal=KILL by-hand; touch {GO}")
     waits(lab, node, boot, "packages-changed", "packages were changed")
     assert state(node) == "half-configured", state(node)
-    assert "lab-kernel 1.0 is half-configured" in node.rebootctl("status", "--brief").stdout
+    assert "lab-kernel 1.0 is half-configured" in login_text(node)
     assert "packages-broken" in node.rebootctl("doctor", check=False).stdout
     node.script(LONG_AGO)
     until("it has rebooted", lambda: node.boot_id not in (None, boot), 90, seen=lambda: verdict(node))

@@ -9,6 +9,7 @@ import json
 from pathlib import Path
 
 from lab import snap_store
+from lab.failures import login_text
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
@@ -151,7 +152,7 @@ def program_is_running(lab: Lab, node: Node) -> None:
     until("it has the last case's package", lambda: on(node, "2.0", ["lab-tool"]) and node.phase() == "steady", 90, 0.5, node.explain)
     last = node.state()["last"]
     offer([node], 4, GOOD)
-    assert "a program of the snap web is running" in node.rebootctl("status", "--brief").stdout, node.verdicts()
+    assert "a program of the snap web is running" in login_text(node), node.verdicts()
     assert node.phase() == "steady" and node.state()["last"] == last, node.explain()
     node.script("systemctl stop 'snap.web.tool*.scope'")
     lab.say("a running program keeps its snap back, without a cycle")
