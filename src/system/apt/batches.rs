@@ -119,6 +119,9 @@ impl BatchSearch<'_> {
             }
             match self.extend(batch.as_ref(), group, Steps::All).await? {
                 Some(larger) => batch = Some(larger),
+                // No later batch would have room for it either.
+                None if group.packages.iter().any(|one| self.too_large.contains_key(&one.name)) => {
+                }
                 None => does_fix_wait |= is_fix,
             }
         }
