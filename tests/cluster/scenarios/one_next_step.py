@@ -65,12 +65,14 @@ class Administrator:
     def reads(self, cause: str, expected: str) -> str:
         """Waits until the login line has the `cause` and the `expected` step, and compares it with the other commands.
 
-        A line that is shortened leaves the cause to `status`.
+        A line that is shortened leaves the cause to `status`, and a very long step too.
         """
 
         def says() -> str | None:
             line = self.login_line()
-            return line if expected in line and cause in login_text(self.node) else None
+            text = login_text(self.node)
+            has_step = expected in (text if line.endswith("has the next step") else line)
+            return line if has_step and cause in text else None
 
         line = until(f"it says {cause}", says, 150, 1, self.login_line)
         assert len(line) <= 160, line
