@@ -15,7 +15,6 @@ use lockkeeper_core::{
         kernel_name::{is_same_kernel_series, release_of_kernel_part},
         named::without_rebuild,
     },
-    reboot::reason::RebootReason,
     text,
 };
 
@@ -280,23 +279,18 @@ impl FixDocuments {
         let Some(version) = versions.min_by(|a, b| compare_deb_versions(a, b)) else {
             return FixStatus::Fixed;
         };
-        // Such a reason, as for microcode, does not name its package.
-        let may_need_reboot = report
-            .reboot
-            .iter()
-            .any(|why| matches!(RebootReason::parse(why), RebootReason::Other(_)));
-        match (missing_fix(version, steps), &report.old_code) {
+        match (missing_fix(version, steps), report.runs_old_code(name)) {
             (Some(fix), _) if report.esm_fixes.packages.contains(name) => {
                 FixStatus::NotFixed(format!("needs Ubuntu Pro for {name} {fix}"))
             }
             (Some(fix), _) => {
                 FixStatus::NotFixed(format!("{name} {version} is older than the fix {fix}"))
             }
-            (None, Some(old)) if old.contains(name) => {
+            (None, Some(true)) => {
                 FixStatus::NotFixed(format!("{name} {version} is installed, but old code runs"))
             }
-            (None, Some(_)) if !may_need_reboot => FixStatus::Fixed,
-            (None, _) => FixStatus::Unknown,
+            (None, Some(false)) => FixStatus::Fixed,
+            (None, None) => FixStatus::Unknown,
         }
     }
 

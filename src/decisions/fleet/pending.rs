@@ -13,7 +13,7 @@ use lockkeeper_core::{
     packages::{
         kept_back::{KeepBackCode, KeptBackPackage},
         kernel_name::release_of_kernel_part,
-        old_code::OldCode,
+        old_code::{OldCode, OldCodeEnd},
         plan::{PackageChange, PackageInclusionReason, Plan},
         version::NamedVersion,
     },
@@ -225,6 +225,7 @@ impl PendingUpdates {
     pub fn security_wait(&self, state: &State) -> Option<SecurityWait> {
         let security = || self.0.iter().filter(|pending| pending.update.security);
         let names: BTreeSet<&str> = security().map(|pending| &*pending.update.name).collect();
+        let since = security().map(|pending| pending.since).min()?;
         let old_code = gate::packages_with_old_code(state);
         // An update that only follows another one is not the cause.
         let follows = |update: &AvailableUpdate| {
@@ -243,7 +244,7 @@ impl PendingUpdates {
         let group =
             |(cause, names)| WaitGroup { packages: text::abbreviated_list(names, 5), cause };
         Some(SecurityWait {
-            since: by_age.first()?.since,
+            since,
             groups: groups.into_iter().take(MAX_CAUSES).map(group).collect(),
             count: names.len(),
             packages: text::abbreviated_list(names, 5),
@@ -255,7 +256,9 @@ fn find_cause(update: &AvailableUpdate, state: &State, old_code: Option<&OldCode
     let short = |text: &str| text::sanitize_and_truncate_line(text, MAX_CAUSE_BYTES);
     if update.installed_on.is_some() {
         let clause = old_code.and_then(|all| all.get(&update.name));
-        return WaitCause::OldCode { text: clause.map(|text| short(text)).unwrap_or_default() };
+        let (text, end) =
+            clause.map(|all| (short(all), OldCodeEnd::parse(all))).unwrap_or_default();
+        return WaitCause::OldCode { text, end };
     }
     let mut kept_back = state.preparation.kept_back.iter();
     kept_back.find(|kept| update.is_version(&kept.name, &kept.arch, &kept.version)).map_or(

@@ -10,9 +10,11 @@ use lockkeeper_core::{
         request::RequestStatus,
         verdict::{Verdict, VerdictCode},
     },
+    packages::old_code::OldCodeEnd,
     packages::{kept_back::KeepBackCode, plan::PlanId, version::SoftwareVersions},
     quarantine::status::QuarantineStatus,
     reason::Reason,
+    reboot::reason::RebootReason,
     text::counted,
 };
 use serde::{Deserialize, Serialize};
@@ -229,10 +231,11 @@ pub enum WaitCause {
         code: KeepBackCode,
         text: String,
     },
-    /// It is installed. `text` is a clause of [`OldCode`](lockkeeper_core::packages::old_code::OldCode), or empty
-    /// if it is unknown what runs.
+    /// It is installed. `text` says what runs its old code, if that is known.
     OldCode {
         text: String,
+        #[serde(default)]
+        end: OldCodeEnd,
     },
     /// Other machines have it, but this one's sources do not.
     NotOffered,
@@ -260,6 +263,15 @@ impl NodeUpdateStatus {
             packages: counted(count, "package"),
             groups: Vec::new(),
         })
+    }
+
+    /// Returns whether something still runs an earlier version of the installed `package`, if that is known.
+    #[must_use]
+    pub fn runs_old_code(&self, package: &str) -> Option<bool> {
+        // Such a reason, as for microcode, does not name its package.
+        let is_unnamed = |why: &String| matches!(RebootReason::parse(why), RebootReason::Other(_));
+        let is_listed = self.old_code.as_ref()?.contains(package);
+        (is_listed || !self.reboot.iter().any(is_unnamed)).then_some(is_listed)
     }
 
     /// Returns how long a security update may wait, if that is limited.

@@ -41,6 +41,8 @@ pub struct Offer {
 pub struct Host {
     pub archive: Vec<Offer>,
     pub is_mirror_down: bool,
+    /// A check does not end.
+    pub is_mirror_slow: bool,
     pub blockers: Vec<BlockerProbeResult>,
     pub inhibitor: Option<&'static str>,
     /// The setting `services.never`.

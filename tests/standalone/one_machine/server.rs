@@ -9,7 +9,7 @@ use lockkeeper_core::{
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event, RecheckHint},
         explain::{AgentExplanation, explain_agent_state},
-        policy::Policy,
+        policy::{Mode, Policy},
         quarantine::QuarantineReceipt,
         resume::resume_from_stored_state,
         state::{Phase, State},
@@ -141,7 +141,12 @@ impl Server {
 
     fn run_effects(&mut self) {
         while let Some((id, effect)) = self.effects.pop_front() {
-            if matches!(effect, Effect::AcquireSlot { .. }) && self.is_locked {
+            let waits = match effect {
+                Effect::AcquireSlot { .. } => self.is_locked,
+                Effect::Check => self.host.is_mirror_slow,
+                _ => false,
+            };
+            if waits {
                 return self.effects.push_back((id, effect));
             } else if let Effect::Reboot(_) = effect {
                 self.reboot();
@@ -279,7 +284,7 @@ impl Server {
         };
         let status = &mut own.status;
         (status.verdict, status.also) = (explanation.verdict, explanation.also);
-        "reboot".clone_into(&mut status.strategy);
+        if policy.mode == Mode::Off { "off" } else { "reboot" }.clone_into(&mut status.strategy);
         status.staged = state.staged.as_ref().map(|staged| staged.plan.clone());
         status.locks[0].holders.extend(self.is_locked.then(|| LockHolderDoc {
             node: policy.node.clone(),

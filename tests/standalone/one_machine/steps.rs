@@ -280,4 +280,40 @@ fn a_fault_that_keeps_nothing_back_does_not_hide_the_step_of_an_overdue_fix() {
     server.pass(7 * DAY);
     let step = step_of(&mut server, |id| id == ProblemKind::SecurityOverdue.code()).unwrap();
     assert_eq!(step.command, "systemctl restart db.service && rebootctl check");
+    // systemd refuses to restart some units.
+    assert!(step.advice.contains("or end its processes"), "{step}");
+}
+
+#[test]
+fn a_long_unit_name_does_not_change_the_step() {
+    let unit = String::leak(format!("docker-{}.service", "x".repeat(200)));
+    let mut server = Server::new();
+    server.host.never = vec![unit.to_owned()];
+    let users = vec![(&*unit, ProcessRole::Member)];
+    server.host.archive.push(Offer { cves: &["CVE-2026-1"], users, ..sudo() });
+    server.pass(8 * DAY);
+    let step = step_of(&mut server, |id| id == ProblemKind::SecurityOverdue.code()).unwrap();
+    assert_eq!(step.command, "rebootctl reboot --now");
+}
+
+#[test]
+fn a_fix_that_a_running_check_will_find_needs_no_step() {
+    let mut server = Server::new();
+    server.host.archive.push(Offer { cves: &["CVE-2026-1"], is_bad: true, ..sudo() });
+    server.pass(8 * DAY);
+    run(&mut server, "rebootctl quarantine lift sudo");
+    run(&mut server, "rebootctl check");
+    server.pass(1);
+    // It fails again, and is lifted before the check that follows its rollback has ended.
+    server.host.is_mirror_slow = true;
+    run(&mut server, "rebootctl apply");
+    let is_checking = (0..100).any(|_| {
+        server.pass(1);
+        server.own_machine().status.verdict.code == "checking"
+    });
+    assert!(is_checking);
+    run(&mut server, "rebootctl quarantine lift sudo");
+    server.send(Event::QuarantineRead(server.quarantine.clone()));
+    let step = step_of(&mut server, |_| true).unwrap();
+    assert!(!step.needs_person(), "{}", server.show("status"));
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
         event::{AdminRequest, Event},
-        policy::RebootSchedule,
+        policy::{Mode, RebootSchedule},
     },
     packages::kept_back::{KeepBackCode, KeepBackReason},
     reboot::stale::ProcessRole::{Member, Program},
@@ -156,4 +156,41 @@ fn a_bad_week_reads_as_its_transcript() {
     week.pass(53);
     week.log_in("the job of cron has been running old code for too long", &["status", "log"]);
     week.compare_with("bad-week.txt", began);
+}
+
+#[test]
+fn a_digest_calls_nothing_fixed_while_it_is_unknown_what_runs() {
+    let mut server = Server::new();
+    let began = server.now().wall;
+    server.host.archive = vec![offer("openssl", "3.0.17", &["CVE-2026-1101"])];
+    server.pass(DAY);
+    assert!(server.digest(began).unwrap().subject.contains("1 package fixed"));
+    server.send(Event::OldCode(None));
+    let digest = server.digest(began).unwrap();
+    assert!(digest.subject.ends_with(": 1 package updated"), "{digest:?}");
+}
+
+#[test]
+fn a_digest_advises_no_reboot_that_would_be_refused() {
+    let mut server = Server::new();
+    let began = server.now().wall;
+    server.policy.reboots = RebootSchedule::Manual;
+    server.host.archive = vec![offer("dbus", "1.14.12", &[])];
+    server.pass(DAY);
+    for (mode, is_advised) in [(Mode::Active, true), (Mode::Off, false)] {
+        server.policy.mode = mode;
+        let text = server.digest(began).unwrap().lines.join("\n");
+        assert_eq!(text.contains("rebootctl reboot --now"), is_advised, "{text}");
+    }
+}
+
+#[test]
+fn an_incident_that_needs_nobody_asks_for_no_attention() {
+    let mut server = Server::new();
+    server.pass(HOUR);
+    server.host.is_mirror_slow = true;
+    server.send(Event::Admin(AdminRequest::Check));
+    server.pass(HOUR / 3);
+    let status = server.show("status");
+    assert!(status.contains("Nothing to do") && !status.contains("needs attention"), "{status}");
 }

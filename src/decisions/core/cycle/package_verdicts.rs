@@ -118,6 +118,14 @@ pub(super) fn denied_plan_verdict(state: &State) -> Option<Verdict> {
     let ready = state.changes.available.ready.iter().map(|change| &change.id);
     plans.into_iter().flatten().chain(ready).find_map(|offered: &PlanId| {
         let denied = state.denied.get(offered).filter(|_| !state.quarantine.will_retry(offered))?;
+        // After a lift, the next check ends the denial.
+        let may_be_its_entry = |entry: &QuarantineEntry| {
+            entry.plan.as_ref().is_none_or(|plan| state.denied.contains_key(plan))
+                || state.quarantine.retries.iter().any(|retry| retry.entry == entry.id)
+        };
+        if denied.quarantined && !state.quarantine.entries().any(may_be_its_entry) {
+            return None;
+        }
         let id = offered.short();
         let failure = denied.reason.after(format!("{id} failed on this machine: "));
         let text = failure.and(format!(" (run `rebootctl allow {id}` to try it again)"));

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     deb_version::compare_deb_versions,
     kernel_name::{is_kernel_package, kernel_flavour, kernel_release_from_package_name},
@@ -47,35 +49,57 @@ fn name_user(process: &StaleProcess) -> Option<String> {
 /// Says that `users` run a package's old code, and what ends that.
 fn describe_users(users: &BTreeSet<&str>) -> String {
     let is_unit = |user: &str| !user.contains(' ');
-    if let Some(unit) = users.iter().find(|user| is_unit(user) && restart_command(user).is_none()) {
+    if let Some(unit) = users.iter().find(|user| is_unit(user) && !is_restartable(user)) {
         return format!("{unit} still uses its old files, {UNTIL_REBOOT}");
     }
     let names = abbreviated_list(users.iter().copied(), 2);
     match users.len() {
         1 => format!("{names} still uses its old files, until you restart it"),
-        // The comma after the first name keeps `restart_command` from advising only that one.
+        // The comma after the first name keeps it from counting as the only one.
         _ => format!("{names} still use its old files, until you restart them"),
     }
 }
 
-/// Returns whether only a reboot ends the old code that a `clause` of [`OldCode`] tells of.
-#[must_use]
-pub fn needs_reboot(clause: &str) -> bool {
-    clause.ends_with(UNTIL_REBOOT) || clause == REBOOT_IS_PENDING
+/// What ends old code.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OldCodeEnd {
+    Reboot,
+    /// The restart of this service, which takes nothing else down.
+    Restart(String),
+    /// Programs, or several services, must be restarted.
+    ByHand,
+    #[default]
+    Unknown,
 }
 
-/// Returns the command that restarts the service with which a `clause` of [`OldCode`] begins, unless that would
-/// take other things down.
+impl OldCodeEnd {
+    /// Parses a whole `clause` of [`OldCode`].
+    #[must_use]
+    pub fn parse(clause: &str) -> Self {
+        match clause.split(' ').next() {
+            _ if clause.ends_with(UNTIL_REBOOT) || clause == REBOOT_IS_PENDING => Self::Reboot,
+            Some(unit) if is_restartable(unit) => Self::Restart(unit.to_owned()),
+            _ => Self::ByHand,
+        }
+    }
+}
+
+fn is_restartable(unit: &str) -> bool {
+    let service = split_user_service(unit).map_or(unit, |(_, service)| service);
+    service.ends_with(".service") && !hosts_other_workloads(service)
+}
+
+/// Returns the command that restarts `unit`, which may be a user's.
 #[must_use]
-pub fn restart_command(clause: &str) -> Option<String> {
-    let unit = clause.split(' ').next()?;
-    let (user, service) = split_user_service(unit).unwrap_or(("", unit));
-    let manager = match user {
-        _ if !service.ends_with(".service") || hosts_other_workloads(service) => return None,
-        "" => String::new(),
-        _ => format!(" --user --machine={}@", shell_quote(user)),
-    };
-    Some(format!("systemctl{manager} restart {}", shell_operand(service)))
+pub fn restart_command(unit: &str) -> String {
+    match split_user_service(unit) {
+        Some((user, service)) => {
+            let (user, service) = (shell_quote(user), shell_operand(service));
+            format!("systemctl --user --machine={user}@ restart {service}")
+        }
+        None => format!("systemctl restart {}", shell_operand(unit)),
+    }
 }
 
 /// Returns the users of each replaced file, by the paths under which a package may have it now.
@@ -193,12 +217,17 @@ mod tests {
             let process = StaleProcess { pid: 7, name, unit, role, files: Vec::new() };
             let clause = describe_users(&[&*name_user(&process).unwrap()].into());
             assert!(clause.starts_with(start), "{clause}");
-            assert_eq!(needs_reboot(&clause), command.is_empty() && start.contains(".service"));
-            assert_eq!(restart_command(&clause).unwrap_or_default(), command);
+            match OldCodeEnd::parse(&clause) {
+                OldCodeEnd::Restart(unit) => assert_eq!(restart_command(&unit), command),
+                end => {
+                    assert_eq!(command, "");
+                    assert_eq!(end == OldCodeEnd::Reboot, start.contains(".service"));
+                }
+            }
         }
         let several = describe_users(&["a.service", "b.service", "c.service"].into());
         assert!(several.starts_with("a.service, b.service and 1 more still use "), "{several}");
-        assert_eq!(restart_command(&several), None);
+        assert_eq!(OldCodeEnd::parse(&several), OldCodeEnd::ByHand);
     }
 
     #[test]

@@ -100,10 +100,9 @@ impl Digest {
                 "a reboot ({}){age}",
                 list(&name_reboot_reasons(&report.reboot), MAX_NAMES)
             ));
-            let is_planned = report.pending_work.is_some() || is_overdue;
-            lines.extend(
-                (!is_planned).then(|| "To reboot now, run: rebootctl reboot --now".to_owned()),
-            );
+            if report.pending_work.is_none() && !is_overdue && !report.is_off {
+                lines.push("To reboot now, run: rebootctl reboot --now".to_owned());
+            }
         }
         let fixes = report.security_wait();
         if let Some(SecurityWait { count, packages, groups, .. }) = &fixes {
@@ -122,10 +121,10 @@ impl Digest {
                     {
                         continue;
                     }
-                    WaitCause::OldCode { text } if text.is_empty() => {
+                    WaitCause::OldCode { text, .. } if text.is_empty() => {
                         "installed; it is unknown whether old code runs"
                     }
-                    WaitCause::OldCode { text } | WaitCause::KeptBack { text, .. } => text,
+                    WaitCause::OldCode { text, .. } | WaitCause::KeptBack { text, .. } => text,
                     WaitCause::NotOffered | WaitCause::Planned => &machine.label().1,
                 };
                 lines.push(format!("the fix of {packages}: {why}"));
@@ -178,13 +177,16 @@ impl Digest {
         let installed = || entries.iter().filter(|entry| entry.is_installed_update());
         let packages = || installed().flat_map(|entry| &entry.packages);
         let mut fixes = BTreeMap::<&String, BTreeSet<&String>>::new();
-        for package in packages().filter(|package| package.security) {
+        // A fix is only "updated" while it is unknown what runs.
+        for package in
+            packages().filter(|one| one.security && report.runs_old_code(&one.name).is_some())
+        {
             fixes.entry(&package.name).or_default().extend(&package.cves);
         }
         let others: BTreeSet<_> =
             packages().map(|one| &one.name).filter(|name| !fixes.contains_key(name)).collect();
         // A fix whose old code still runs is pending.
-        fixes.retain(|name, _| report.old_code.as_ref().is_none_or(|old| !old.contains(*name)));
+        fixes.retain(|name, _| report.runs_old_code(name) == Some(false));
         let mut by_cves = BTreeMap::<_, Vec<_>>::new();
         for (name, cves) in &fixes {
             by_cves.entry(list(cves.iter().rev().copied(), MAX_CVES)).or_default().push(*name);

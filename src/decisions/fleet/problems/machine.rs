@@ -139,7 +139,7 @@ fn find_overdue_security_updates(
         let packages = oldest.map_or(&wait.packages, |group| &group.packages);
         let why = match oldest.map(|group| &group.cause) {
             Some(WaitCause::KeptBack { text, .. }) => format!("; kept back: {text}"),
-            Some(WaitCause::OldCode { text }) if !text.is_empty() => format!("; {text}"),
+            Some(WaitCause::OldCode { text, .. }) if !text.is_empty() => format!("; {text}"),
             Some(WaitCause::OldCode { .. }) => "; it is unknown whether old code runs".to_owned(),
             Some(WaitCause::NotOffered) => String::new(),
             Some(WaitCause::Planned) | None => format!(" ({})", machine.label().1),

@@ -6,7 +6,7 @@ use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     packages::{
         kept_back::KeepBackCode,
-        old_code::{needs_reboot, restart_command},
+        old_code::{OldCodeEnd, restart_command},
     },
     text::shell_operand,
 };
@@ -22,7 +22,7 @@ pub(crate) enum Wait {
     /// The cycle that installs it.
     Cycle,
     Reboot,
-    /// The restart of a service, with its command, or else of programs or several services.
+    /// The restart of this service, or else of programs or several services.
     Restart(Option<String>),
     KeptBack(String, KeepBackCode),
     Source,
@@ -47,11 +47,13 @@ impl Wait {
                 Some(WaitCause::KeptBack { package, code, .. }),
             ) => Self::KeptBack(package, code),
             (ProblemKind::SecurityOverdue, Some(WaitCause::NotOffered)) => Self::Source,
-            (ProblemKind::SecurityOverdue, Some(WaitCause::OldCode { text })) => match &*text {
-                _ if !report.reboot.is_empty() || needs_reboot(&text) => Self::Reboot,
-                "" => Self::Unknown,
+            (ProblemKind::SecurityOverdue, Some(WaitCause::OldCode { end, .. })) => match end {
+                _ if !report.reboot.is_empty() => Self::Reboot,
+                OldCodeEnd::Reboot => Self::Reboot,
+                OldCodeEnd::Restart(unit) => Self::Restart(Some(unit)),
                 // A reboot could lose a program for good.
-                _ => Self::Restart(restart_command(&text)),
+                OldCodeEnd::ByHand => Self::Restart(None),
+                OldCodeEnd::Unknown => Self::Unknown,
             },
             (ProblemKind::SecurityOverdue, None) if report.pending_work.is_some() => Self::Cycle,
             (ProblemKind::SecurityOverdue, None) => Self::Unknown,
@@ -91,8 +93,10 @@ impl Wait {
             Self::Restart(None) => {
                 run("Restart what `rebootctl stale` lists. Then", "rebootctl check")
             }
-            Self::Restart(Some(command)) => {
-                run("To end the old code", &format!("{command} && rebootctl check"))
+            // systemd refuses to restart some units.
+            Self::Restart(Some(unit)) => {
+                let command = format!("{} && rebootctl check", restart_command(unit));
+                run("To restart it (or end its processes)", &command)
             }
             Self::KeptBack(package, code) => step_to_turn_on(fleet, machine, names)
                 .unwrap_or_else(|| step_to_release(fleet, names, package, code)),
@@ -131,6 +135,11 @@ fn step_to_begin(fleet: &Fleet, machine: &FleetMachine, names: &[&str]) -> Optio
     match verdict {
         _ if machine.service() != SERVICE_STATUS_IN_SERVICE => {
             Some(NextStep::nothing("the machine is being updated"))
+        }
+        VerdictCode::Checking | VerdictCode::Staging
+            if machine.report()?.pending_work.is_none() =>
+        {
+            Some(NextStep::nothing("the machine is looking for the update"))
         }
         VerdictCode::Queued => Some(NextStep::nothing("the machine is waiting for its turn")),
         // A blocker has no incident of its own in its first day.

@@ -114,7 +114,8 @@ impl Screen {
             ((tone, label), _)
                 if incidents.iter().any(|one| one.headline.to_lowercase().starts_with(&label)) =>
             {
-                (tone, "needs attention".to_owned())
+                let is_dormant = incidents.iter().all(Incident::is_dormant);
+                (tone, if is_dormant { "waiting" } else { "needs attention" }.to_owned())
             }
             (label, _) => label,
         };
