@@ -93,9 +93,6 @@ fn without_advice<'a>(reason: &'a str, command: &str) -> &'a str {
 }
 
 fn pending_reboot(own: &OwnMachine, now: Timestamp, zone: &TimeZone) -> Option<String> {
-    if own.find_verdict(VerdictCode::RebootOverdue).is_some() {
-        return None;
-    }
     let state = own.describe_pending_reboot(now, zone);
     let state = state.or_else(|| own.status.reboot_requested.then(|| "requested".to_owned()))?;
     if own.find_verdict(VerdictCode::RebootPending).is_some() {

@@ -49,8 +49,8 @@ pub(crate) async fn find_missing_cluster_hooks(root: &Path) -> Vec<String> {
     let mut missing = Vec::new();
     for hook in ShippedDrain::list(root) {
         if hook.is_for_cluster
-            && hook.points.iter().all(|point| hook.links_at(*point).is_empty())
-            && hook.ask("detect").await.is_some_and(|answer| answer.status.success())
+            && !hook.is_enabled()
+            && hook.run_query("detect").await.is_some_and(|answer| answer.status.success())
         {
             missing.push(hook.name);
         }
@@ -70,14 +70,12 @@ pub(crate) fn find_half_linked_drains(root: &Path) -> Vec<HalfLinkedDrain> {
 
 /// Returns what the enabled hooks have failed to do, where they let the update go on nevertheless.
 pub(crate) fn read_hook_warnings(root: &Path) -> Vec<String> {
-    let is_enabled =
-        |hook: &ShippedDrain<'_>| hook.points.iter().any(|point| !hook.links_at(*point).is_empty());
     let read = |ShippedDrain { name, target, .. }| {
         let text = fs::read_to_string(root.join(DRAIN_STATE_DIR).join(format!("{name}.warning")));
         let text = sanitize_to_one_line(text.ok()?.trim());
         Some(format!("the hook {name} {text}; run: {} check", target.display()))
     };
-    ShippedDrain::list(root).into_iter().filter(is_enabled).filter_map(read).collect()
+    ShippedDrain::list(root).into_iter().filter(ShippedDrain::is_enabled).filter_map(read).collect()
 }
 
 impl<'a> ShippedDrain<'a> {
@@ -119,10 +117,14 @@ impl<'a> ShippedDrain<'a> {
 
     /// Runs the hook with `question` as its argument. Returns `None` for a hook that takes none, and if
     /// the root is not that of the running system.
-    pub(crate) async fn ask(&self, question: &str) -> Option<CommandOutput> {
+    pub(crate) async fn run_query(&self, question: &str) -> Option<CommandOutput> {
         let program = self.program.to_str().filter(|_| self.has_check && self.root == "/")?;
         let command = HostCommand::new(program).arg(question).with_timeout(HOOK_QUERY_TIMEOUT);
         command.run_unchecked().await.ok()
+    }
+
+    fn is_enabled(&self) -> bool {
+        self.points.iter().any(|point| !self.links_at(*point).is_empty())
     }
 
     /// Returns the paths, relative to the root, through which the hook runs at `point`.

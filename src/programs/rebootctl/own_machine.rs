@@ -32,12 +32,15 @@ impl OwnMachine {
     }
 
     /// Says since when and why a reboot is pending, if one is: `pending since Tue 03:04 (dbus)`. If it does not
-    /// wait for the next window, that follows.
+    /// wait for the next window, that follows. An overdue one is left to its incident.
     pub(crate) fn describe_pending_reboot(
         &self,
         now: Timestamp,
         zone: &TimeZone,
     ) -> Option<String> {
+        if self.find_verdict(VerdictCode::RebootOverdue).is_some() {
+            return None;
+        }
         let since =
             self.status.reboot_since.map(|at| format!(" since {}", name_time(at, now, zone)));
         let deferred = self.find_verdict(VerdictCode::RebootPending).map(|one| one.text.summary());

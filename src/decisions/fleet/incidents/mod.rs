@@ -102,7 +102,7 @@ fn find_cause(
         incident.entry.is_some_and(is_cause)
             && record.report().is_some_and(|report| report.staged.security == 0)
     };
-    if let Some(wait) = Wait::of(problem, record) {
+    if let Some(wait) = Wait::behind(problem, record) {
         let has_stopped = |index: &usize| {
             let mut causes = incidents[*index].causes.iter();
             record.silent_secs.is_some()
@@ -191,7 +191,7 @@ impl<'a> Incident<'a> {
             let step_of = |id: &str, text: &Reason, names: &[&str]| {
                 let machine = fleet.machines.get(id);
                 let wait =
-                    machine.and_then(|machine| Some((Wait::of(&problem, machine)?, machine)));
+                    machine.and_then(|machine| Some((Wait::behind(&problem, machine)?, machine)));
                 wait.map_or_else(
                     || NextStep::for_condition(fleet, problem.condition(), names, text),
                     |(wait, machine)| wait.step(fleet, machine, names),

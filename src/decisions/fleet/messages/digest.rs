@@ -186,7 +186,7 @@ pub fn build_digest_notification(
         |machine: &&FleetMachine| !cycles.read.is_empty() || cycles.of(machine).is_empty();
     let first = fleet.machines.values().next().filter(is_known);
     if let Some((machine, entries)) = first.zip(cycles.of_only_machine.as_ref()) {
-        let (summary, lines) = digest_of_one::tell(machine, &incidents, entries, now);
+        let (summary, lines) = digest_of_one::summary_and_body(machine, &incidents, entries, now);
         let summary = Some(summary).filter(|text| !text.is_empty()).or_else(nothing)?;
         let subject = format!("{}: {summary}", machine.record.name);
         return Some(Notification::new("digest", now, &subject, lines));

@@ -28,7 +28,7 @@ struct Digest {
 
 /// Returns the subject after the machine's name, which is empty if there is nothing to tell, and the body.
 /// `entries` are the cycles of the period, newest first.
-pub(super) fn tell(
+pub(super) fn summary_and_body(
     machine: &FleetMachine,
     incidents: &[Incident<'_>],
     entries: &[UpdateLogEntry],

@@ -32,7 +32,7 @@ pub(crate) enum Wait {
 
 impl Wait {
     /// Returns `None` if `problem` is not about a wait.
-    pub(crate) fn of(problem: &Problem<'_>, machine: &FleetMachine) -> Option<Self> {
+    pub(crate) fn behind(problem: &Problem<'_>, machine: &FleetMachine) -> Option<Self> {
         let report = machine.report()?;
         let mut causes = report.security.iter().flat_map(|wait| &wait.groups).map(|one| &one.cause);
         let is_blocked = |cause: &&WaitCause| matches!(cause, WaitCause::KeptBack { code, .. } if code.blocks_security_update());

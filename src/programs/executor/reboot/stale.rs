@@ -11,6 +11,7 @@ use lockkeeper_core::{
     reboot::stale::{
         AGENT_SYSTEMD_UNIT, SYSTEMD_MANAGER_UNIT, ServiceRestartFacts, StaleRestartMode,
         StaleRestartRules, StaleUnitAction, StaleUnitsReport, choose_stale_unit_action,
+        name_user_service,
     },
     text::counted,
 };
@@ -133,7 +134,8 @@ pub async fn restart_stale_services(
     }
     let of_users = report.user_services_to_restart();
     for (user, services) in &of_users {
-        let names: Vec<String> = services.iter().map(|name| format!("{user}/{name}")).collect();
+        let names: Vec<String> =
+            services.iter().map(|name| name_user_service(user, name)).collect();
         restarted::record_restarted_units(&context.restarted_file, &names)?;
         info!("restarting services that use replaced files: {}", names.join(", "));
     }

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use lockkeeper_config::settings::ResurrectedPolicy;
 use lockkeeper_core::{
     disturbance::DisturbanceKind, error::format_error_chain, glob::matches_any_glob,
+    reboot::stale::name_user_service,
 };
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::{
@@ -375,7 +376,7 @@ pub(crate) async fn restart_services(
     for ((user, services), answer) in by_user.iter().zip(join_all(queries).await) {
         for service in services {
             let why = answer.as_ref().map_or_else(Some, |reasons| reasons.get(service));
-            left.extend(why.map(|why| (format!("{user}/{service}"), sanitize_user_text(why))));
+            left.extend(why.map(|why| (name_user_service(user, service), sanitize_user_text(why))));
         }
     }
     Ok(left)

@@ -54,7 +54,7 @@ pub async fn run_hooks_command(args: &HooksArgs) -> Result<u8, CliError> {
             let hook = ShippedDrain::find(root, name)?;
             let points = hook.enable()?;
             // The check also makes a cluster's hook remember the members.
-            if let Some(answer) = hook.ask("check").await {
+            if let Some(answer) = hook.run_query("check").await {
                 note = sanitize_to_one_line(answer.error_output().trim()) + "\n";
             }
             (name, points, "linked", "is already enabled")

@@ -153,10 +153,7 @@ impl Screen {
         if !status.esm_fixes.is_empty() {
             self.field("ESM", Tone::Plain, &status.esm_fixes.to_string());
         }
-        // An overdue reboot is an incident.
-        if own.find_verdict(VerdictCode::RebootOverdue).is_none()
-            && let Some(reboot) = own.describe_pending_reboot(self.now, &self.zone)
-        {
+        if let Some(reboot) = own.describe_pending_reboot(self.now, &self.zone) {
             self.field("Reboot", Tone::Warning, &reboot);
         }
         self.next_turn(own);

@@ -52,13 +52,18 @@ impl StaleProcess {
     pub fn unit_to_restart(&self) -> Option<String> {
         match &self.role {
             ProcessRole::Member => self.unit.clone(),
-            ProcessRole::UserService { user, service } => Some(format!("{user}/{service}")),
+            ProcessRole::UserService { user, service } => Some(name_user_service(user, service)),
             ProcessRole::Program => None,
         }
     }
 }
 
-/// Returns the user and the service in a name from [`StaleProcess::unit_to_restart`], if it is a user's.
+#[must_use]
+pub fn name_user_service(user: &str, service: &str) -> String {
+    format!("{user}/{service}")
+}
+
+/// Returns the user and the service in a name from [`name_user_service`].
 #[must_use]
 pub fn split_user_service(name: &str) -> Option<(&str, &str)> {
     name.split_once('/')
@@ -320,7 +325,7 @@ fn choose_user_service_action(
     if !matches_any_glob(&rules.users, user) {
         return (StaleUnitAction::Leave, "its user is not in workloads.users".to_owned());
     }
-    let name = format!("{user}/{service}");
+    let name = name_user_service(user, service);
     // The lists may have the name with its user, or without.
     if [&rules.never, &rules.ignore, &rules.by_reboot]
         .iter()
