@@ -12,6 +12,9 @@ use super::{PackageSelectionRules, upgrade::ConfiguredArchive};
 const INSTALLED_PRIORITY: i32 = 100;
 /// Security archives are published on most working days. This leaves room for holidays, and for a monthly snapshot.
 const MAX_INDEX_AGE_DAYS: u64 = 35;
+/// A source with only these lacks the fixes of the base system.
+const MINOR_COMPONENTS: [&str; 6] =
+    ["universe", "multiverse", "restricted", "contrib", "non-free", "non-free-firmware"];
 /// Only a distribution has this package, and each release of Ubuntu soon updates it.
 pub const MARKER_PACKAGE: &str = "libc6";
 
@@ -46,6 +49,13 @@ impl ArchiveIndex {
         self.is_main_of(release) || !(origin.starts_with("Debian") || origin.starts_with("Ubuntu"))
     }
 
+    /// A vendor's archive may have "security" in its name, too.
+    fn is_named_as_security_archive(&self) -> bool {
+        let AptArchiveIdentity { suite, codename, .. } = self.identity();
+        [suite, codename].iter().any(|name| name.ends_with("-security"))
+            || (self.has_in_name("security") && !self.marker_versions.is_empty())
+    }
+
     /// Ubuntu never changes a release's main archive, and numbers later updates `ubuntu8.1`, `ubuntu8.2`, ….
     fn has_merged_pockets(&self) -> bool {
         let mut revisions =
@@ -73,17 +83,22 @@ impl PackageSelectionRules {
                 .as_ref()
                 .is_some_and(|uri| index.identity().base.starts_with(uri))
         };
-        let allowed: Vec<&ArchiveIndex> = indexes
+        let mut allowed: Vec<&ArchiveIndex> = indexes
             .iter()
             .filter(|index| self.allows_archive(index.identity()) && !is_saved(index))
             .collect();
+        let has_ended =
+            |column| end_of_support(support, release, column).filter(|end| *end < today);
         let column = [("-infra-legacy-security", "eol-legacy"), ("-infra-security", "eol-esm")]
             .into_iter()
             .find(|(name, _)| allowed.iter().any(|index| index.has_in_name(name)))
             .map_or("eol-lts", |(_, column)| column);
-        if let Some(end) = end_of_support(support, release, column).filter(|end| *end < today) {
+        if let Some(end) = has_ended(column) {
+            let has_esm =
+                ["eol-esm", "eol-legacy"].into_iter().any(|column| has_ended(column).is_none());
+            let pro = if has_esm { "enable Ubuntu Pro's ESM, or " } else { "" };
             return Some(format!(
-                "{release} has had no security fixes since {end}: upgrade to a newer release"
+                "{release} has had no security fixes since {end}: {pro}upgrade to a newer release"
             ));
         }
         // Debian's unstable, and derivatives that rebuild everything, have their fixes in the main archive.
@@ -91,18 +106,28 @@ impl PackageSelectionRules {
             return None;
         }
 
+        let is_complete =
+            |index: &ArchiveIndex| !MINOR_COMPONENTS.contains(&&*index.identity().component);
+        // An archive whose time is over may still be signed anew.
+        let name = match column {
+            "eol-legacy" if has_ended("eol-esm").is_some() => "-infra-legacy-",
+            "eol-legacy" | "eol-esm" if has_ended("eol").is_some() => "-infra-",
+            _ => "",
+        };
+        allowed.retain(|index| is_complete(index) && index.has_in_name(name));
         // Pro's archives fix only some packages, until ESM Infra takes over at the end of the regular support.
         let has_regular_support =
             end_of_support(support, release, "eol").is_some_and(|end| end >= today);
         let is_of_distribution = |index: &ArchiveIndex| {
             let archive = index.identity();
             let is_pro = archive.origin.starts_with("Ubuntu") && archive.origin != "Ubuntu";
-            let is_complete = !is_pro || (archive.origin == "UbuntuESM" && !has_regular_support);
-            (is_complete && self.has_security_archive(std::slice::from_ref(archive)))
+            let fixes_all = !is_pro || (archive.origin == "UbuntuESM" && !has_regular_support);
+            (fixes_all && self.has_security_archive(std::slice::from_ref(archive)))
                 || (index.may_be_mirror_of(release) && index.has_merged_pockets())
         };
-        let is_own_mirror =
-            |index: &ArchiveIndex| index.may_be_mirror_of(release) && index.has_in_name("security");
+        let is_own_mirror = |index: &ArchiveIndex| {
+            index.may_be_mirror_of(release) && index.is_named_as_security_archive()
+        };
         // apt takes nothing from an archive below that of the installed version.
         let main = indexes.iter().filter(|index| index.is_main_of(release));
         let needed =
@@ -111,7 +136,7 @@ impl PackageSelectionRules {
             let used = allowed.iter().copied().filter(|index| index.archive.priority >= needed);
             used.filter(|index| is_source(index)).max_by_key(|index| index.published)
         };
-        // A vendor's archive may have "security" in its name, and must not hide a frozen mirror.
+        // An archive that is only named so must not hide a frozen mirror.
         if let Some(source) = newest(&is_of_distribution).or_else(|| newest(&is_own_mirror)) {
             return describe_if_outdated(source, today, security_limit);
         }
@@ -123,7 +148,7 @@ impl PackageSelectionRules {
             return None;
         } else if allowed.iter().any(|index| is_of_distribution(index) || is_own_mirror(index)) {
             "it is pinned too low; see `apt-cache policy`"
-        } else if indexes.iter().any(is_of_distribution) {
+        } else if indexes.iter().any(|index| is_complete(index) && is_of_distribution(index)) {
             "allow it in packages.origins"
         } else {
             "add it to apt's sources, or correct its entry"

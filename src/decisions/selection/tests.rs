@@ -342,12 +342,14 @@ fn sid_is_allowed_only_on_debian_without_version_id() {
 #[test]
 fn a_source_of_fixes_is_complete_current_and_supported() {
     let support = "series,eol,eol-esm,eol-legacy\nnoble,2029-05-31,2034-04-25,2036-04-29\n";
-    // An archive is `ORIGIN SUITE AGE-IN-DAYS [LIBC6]`.
+    // An archive is `ORIGIN SUITE[/COMPONENT] AGE-IN-DAYS [LIBC6]`. Its label is its origin.
     let judge = |archives: &str, year, limit_days: u64, has_channel: bool| {
         let today = jiff::civil::date(year, 1, 31);
         let index = |text: &str| {
             let words: Vec<&str> = text.split(' ').collect();
-            let release = sample_archive_release(words[0], words[1], "noble", words[0]);
+            let (suite, component) = words[1].split_once('/').unwrap_or((words[1], "main"));
+            let mut release = sample_archive_release(words[0], suite, "noble", words[0]);
+            component.clone_into(&mut release.component);
             security_source::ArchiveIndex {
                 archive: upgrade::ConfiguredArchive {
                     release,
@@ -392,14 +394,28 @@ fn a_source_of_fixes_is_complete_current_and_supported() {
         ("Ubuntu noble-security 200, Vendor security-tools 0", 2027, 7, false, frozen),
         ("Ubuntu noble 0 2.39-0ubuntu8, Docker noble 0", 2027, 7, false, missing),
         ("Ubuntu noble 900, UbuntuRealtimeKernel noble 0", 2027, 7, false, missing),
+        ("Ubuntu noble 900, VendorSecurity stable 0", 2027, 7, false, missing),
+        ("Ours noble-security 200, VendorSecurity stable 0", 2027, 7, false, frozen),
+        ("Ubuntu noble 900, Ubuntu noble-security/universe 0", 2027, 7, false, missing),
+        ("Ubuntu noble-security 200, Ubuntu noble-security/universe 0", 2027, 7, false, frozen),
         // Merged and renamed mirrors
+        ("OurSecurity production 2 2.36-9+deb12u7", 2027, 7, false, fine),
         ("Ubuntu noble 2 2.39-0ubuntu8 2.39-0ubuntu8.6", 2027, 7, false, fine),
         ("Ours production 2 2.39-0ubuntu8.6", 2027, 7, false, fine),
         ("Ubuntu noble 200 2.39-0ubuntu8.6", 2027, 7, false, frozen),
         ("Ours noble-security 2", 2027, 7, false, fine),
         ("Ours noble-security 200", 2027, 7, false, frozen),
         // The end of support
-        ("Ours noble-security 2", 2030, 7, false, "since 2029-05-31"),
+        ("Ours noble-security 2", 2030, 7, false, "since 2029-05-31: enable Ubuntu Pro"),
+        ("Ours noble-security 2", 2037, 7, false, "since 2029-05-31: upgrade"),
+        ("Ubuntu noble-security 0, UbuntuESM noble-infra-security 200", 2030, 7, false, frozen),
+        (
+            "UbuntuESM noble-infra-security 0, UbuntuESM noble-infra-legacy-security 200",
+            2035,
+            7,
+            false,
+            frozen,
+        ),
         ("Ubuntu noble-security 200, UbuntuESM noble-infra-security 2", 2030, 7, false, fine),
         ("Ours noble-infra-security 2", 2030, 7, false, fine),
         ("UbuntuESM noble-infra-security 2", 2035, 7, false, "since 2034-04-25"),
