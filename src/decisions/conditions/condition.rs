@@ -103,9 +103,12 @@ pub struct Condition {
     pub holds_up: Option<Work>,
 }
 
+/// The advice of a condition whose text says what to repair.
+pub const AFTER_REPAIR: &str = "Once that is repaired";
+
 impl Condition {
     pub(crate) const fn new(level: Level, label: &'static str) -> Self {
-        let ending = Ending::Person("Once that is repaired", "rebootctl check");
+        let ending = Ending::Person(AFTER_REPAIR, "rebootctl check");
         Self {
             level,
             label,

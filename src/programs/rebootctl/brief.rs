@@ -1,12 +1,16 @@
 //! Formats `status --brief`, the login message. Performs no I/O.
 
 use jiff::{Timestamp, tz::TimeZone};
+
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     text::{counted_with_verb, localize_timestamps, sanitize_to_one_line, truncate_with_ellipsis},
 };
 use lockkeeper_fleet::{
-    describe::count_packages, incidents::Incident, problems::Severity, wording::name_next_window,
+    describe::count_packages,
+    incidents::Incident,
+    problems::{AFTER_REPAIR, Severity},
+    wording::name_next_window,
 };
 
 use crate::own_machine::OwnMachine;
@@ -73,7 +77,9 @@ pub fn login_message(
     // The command comes last and whole, so that it can be copied.
     let [text, step] =
         [text, step].map(|part| localize_timestamps(&sanitize_to_one_line(&part), zone));
-    let step = if step.len() > MAX_STEP_BYTES { STEP_ELSEWHERE } else { &step };
+    let hides_repair = step.contains(AFTER_REPAIR)
+        && START.len() + text.len() + more.len() + step.len() > MAX_LINE_BYTES;
+    let step = if step.len() > MAX_STEP_BYTES || hides_repair { STEP_ELSEWHERE } else { &step };
     let room = MAX_LINE_BYTES - START.len() - step.len();
     if text.len() + more.len() <= room {
         return format!("{START}{text}{more}{step}\n");

@@ -23,6 +23,8 @@ use lockkeeper_core::{
 use lockkeeper_fleet::pending::CvesByPackage;
 use support::builders;
 
+pub const MIRROR_IS_DOWN: &str = "Could not resolve 'mirror.example.com'";
+
 /// A new version in the archive.
 #[derive(Clone, Default)]
 pub struct Offer {
@@ -40,7 +42,7 @@ pub struct Offer {
 #[derive(Default)]
 pub struct Host {
     pub archive: Vec<Offer>,
-    pub is_mirror_down: bool,
+    pub mirror_error: Option<String>,
     /// A check does not end.
     pub is_mirror_slow: bool,
     pub blockers: Vec<BlockerProbeResult>,

@@ -217,8 +217,8 @@ impl Server {
     }
 
     fn check(&mut self) -> EffectOutcome {
-        if self.host.is_mirror_down {
-            return EffectOutcome::Failed("Could not resolve 'mirror.example.com'".to_owned());
+        if let Some(error) = &self.host.mirror_error {
+            return EffectOutcome::Failed(error.clone());
         }
         self.quarantine.entries.retain(|entry| !self.host.has_newer(&entry.versions[0].named));
         self.send(Event::QuarantineRead(self.quarantine.clone()));

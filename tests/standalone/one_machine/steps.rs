@@ -22,7 +22,7 @@ use lockkeeper_fleet::{
 };
 
 use super::{
-    host::Offer,
+    host::{MIRROR_IS_DOWN, Offer},
     server::{DAY, HOUR, Server},
 };
 
@@ -263,8 +263,10 @@ fn the_step_of_an_overdue_reboot_removes_its_cause() {
 
 #[test]
 fn the_step_of_missed_checks_removes_their_cause() {
-    let down = case("the mirror is down", |server| server.host.is_mirror_down = true)
-        .and("repaired", |server| server.host.is_mirror_down = false);
+    let down = case("the mirror is down", |server| {
+        server.host.mirror_error = Some(MIRROR_IS_DOWN.to_owned());
+    })
+    .and("repaired", |server| server.host.mirror_error = None);
     take_steps(vec![down], (&sudo(), 3), |id| id == ProblemKind::Unchecked.code());
 }
 

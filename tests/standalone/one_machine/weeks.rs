@@ -14,7 +14,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::messages::message::Notification;
 
 use super::{
-    host::Offer,
+    host::{MIRROR_IS_DOWN, Offer},
     server::{DAY, HOUR, Server},
 };
 
@@ -140,10 +140,10 @@ fn a_bad_week_reads_as_its_transcript() {
     week.pass(24);
     week.log_in("the other fix is installed, but a job of cron has the old library", &["status"]);
 
-    week.server.host.is_mirror_down = true;
+    week.server.host.mirror_error = Some(MIRROR_IS_DOWN.to_owned());
     week.pass(51);
     week.log_in("the mirror has been down for two days", &["status", "explain"]);
-    week.server.host.is_mirror_down = false;
+    week.server.host.mirror_error = None;
     week.server.host.archive[0] = offer("nginx", "1.22.3", &["CVE-2026-3301"]);
     let kept_back = Some(KeepBackReason::new(KeepBackCode::Held, "it is on hold"));
     week.server
@@ -193,4 +193,13 @@ fn an_incident_that_needs_nobody_asks_for_no_attention() {
     server.pass(HOUR / 3);
     let status = server.show("status");
     assert!(status.contains("Nothing to do") && !status.contains("needs attention"), "{status}");
+}
+
+#[test]
+fn a_login_line_that_cannot_say_what_to_repair_points_to_the_status() {
+    let mut server = Server::new();
+    server.host.mirror_error = Some("The mirror is down. ".repeat(10));
+    server.pass(3 * DAY);
+    let line = server.login_line();
+    assert!(line.ends_with("… `rebootctl status` has the next step\n"), "{line}");
 }

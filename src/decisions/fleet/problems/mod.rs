@@ -4,6 +4,7 @@
 use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
+pub use lockkeeper_conditions::condition::AFTER_REPAIR;
 use lockkeeper_conditions::condition::Condition;
 pub use lockkeeper_conditions::problems::{ProblemKind, Severity};
 use lockkeeper_core::{
