@@ -21,6 +21,7 @@ pub mod os_release;
 pub mod power;
 pub mod processes;
 pub mod readable;
+pub mod regular_file;
 pub mod room;
 pub mod state_file;
 mod systemd_run;

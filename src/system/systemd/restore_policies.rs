@@ -5,13 +5,13 @@
 
 use std::{
     collections::HashMap,
-    fs::File,
     io::{self, Read},
     os::unix::fs::MetadataExt,
     path::Path,
 };
 
 use lockkeeper_config::duration::{self, DurationError};
+use lockkeeper_host::regular_file::open_without_blocking;
 use lockkeeper_workloads::{
     restore_policy::{RestorePolicy, escape_for_message},
     unit::SystemdUnit,
@@ -96,7 +96,7 @@ pub(crate) fn restore_policy_from_unit_files(unit: &SystemdUnit) -> RestorePolic
 }
 
 fn read_trusted_unit_file(path: &Path) -> io::Result<String> {
-    let file = File::open(path)?;
+    let file = open_without_blocking(path)?;
     let meta = file.metadata()?;
     if !meta.is_file() || meta.len() > MAX_UNIT_FILE_BYTES {
         // A masked unit is a symlink to /dev/null.

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob, text};
+use lockkeeper_host::regular_file::read_regular_file;
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
@@ -17,6 +18,8 @@ use tracing::warn;
 
 use crate::{context::ExecutorContext, workloads::network_probe::ask_rebootctl};
 
+/// A site's file may be a link into a user's directory.
+const MAX_FILE_MEGABYTES: u64 = 4;
 const REQUESTS_UNIT: (&str, &str) =
     ("lockkeeper-ask-sites:baseline.service", "lockkeeper: requests to this machine's web servers");
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,6 +85,11 @@ fn read_files(root: &Path, path: &str) -> Vec<String> {
     files.sort();
     files
         .iter()
-        .filter_map(|file| Some(String::from_utf8_lossy(&fs::read(file).ok()?).into_owned()))
+        .filter_map(|file| {
+            Some(
+                String::from_utf8_lossy(&read_regular_file(file, MAX_FILE_MEGABYTES).ok()?)
+                    .into_owned(),
+            )
+        })
         .collect()
 }
