@@ -90,7 +90,10 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
     match args[..] {
         ["slots", ref verb @ ..] => runtime.block_on(run_image_slots_command(verb)),
         [] => runtime.block_on(serve_dbus()),
-        [projects::APPROVE_SUBCOMMAND, directory] => runtime.block_on(approve_projects(directory)),
+        [projects::APPROVE_SUBCOMMAND, directory, ref digest @ ..] if digest.len() < 2 => {
+            runtime.block_on(approve_projects(directory, digest.first().copied()))
+        }
+        [projects::READER_SUBCOMMAND] => Ok(projects::read_files()?),
         [verb, plan] if verb == TransactionDirection::Apply.executor_subcommand() => {
             runtime.block_on(run_package_transaction(plan, TransactionDirection::Apply))
         }
@@ -133,7 +136,7 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
             .block_on(at_boot::main(&system_path_layout(), package_manager_lock_timeout()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | check-data PLAN UNIT | run-repair | run-old-kernels | \
-             system-update | free-space | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB | approve-project DIRECTORY] (started by D-Bus and systemd)"
+             system-update | free-space | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB | read-files | approve-project DIRECTORY [DIGEST]] (started by D-Bus and systemd)"
         ),
     }
 }
@@ -205,7 +208,7 @@ async fn connect_system_bus() -> anyhow::Result<zbus::Connection> {
     bus.context("cannot reach the system bus")
 }
 
-async fn approve_projects(directory: &str) -> anyhow::Result<()> {
+async fn approve_projects(directory: &str, confirmed: Option<&str>) -> anyhow::Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
         "permission denied: only root can approve a project"
@@ -217,13 +220,8 @@ async fn approve_projects(directory: &str) -> anyhow::Result<()> {
         Vec::new(),
         CONFIG_ROOT.as_ref(),
     );
-    let names =
-        projects::approve_projects(&context, directory).await.map_err(anyhow::Error::from_boxed)?;
-    Ok(writeln!(
-        io::stdout(),
-        "approved: the present files of Compose project {}",
-        names.join(", ")
-    )?)
+    let answer = projects::approve_projects(&context, directory, confirmed).await;
+    Ok(serde_json::to_writer(io::stdout(), &answer.map_err(anyhow::Error::from_boxed)?)?)
 }
 
 async fn serve_dbus() -> anyhow::Result<()> {

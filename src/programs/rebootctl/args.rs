@@ -163,7 +163,7 @@ pub enum CliCommand {
     /// the agent that its command has ended.
     Cancel(OutputFormat),
     /// Allow a failed or rolled-back release, plan, package or container image to be tried again,
-    /// approve an update that converts data or the files of a Compose project, or confirm that an upgrade to a new distribution
+    /// approve an update that converts data or the model of a Compose project, or confirm that an upgrade to a new distribution
     /// release is complete. Then check for updates. A quarantine is lifted for all machines.
     Allow {
         /// A release version, the first digits of a plan id or image digest (as shown by
@@ -171,6 +171,10 @@ pub enum CliCommand {
         /// ("trixie"), or the path of a Compose project's directory.
         #[arg(value_name = "VERSION|PLAN|PACKAGE|IMAGE|CODENAME|DIRECTORY")]
         name: String,
+        /// For a directory: approve it without a question, if its model has this digest. A run without
+        /// this option shows both.
+        #[arg(long, value_name = "DIGEST")]
+        model: Option<String>,
         #[command(flatten)]
         output: OutputFormat,
     },

@@ -13,6 +13,20 @@ use super::{EngineClient, error::ContainerError};
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl EngineClient {
+    /// Returns the names of a container's networks and volumes, and the paths that it mounts.
+    pub(super) async fn list_attachments(&self, id: &str) -> Result<Vec<String>, ContainerError> {
+        let found = self
+            .api
+            .inspect_container(id, None)
+            .await
+            .map_err(self.request_error_mapper("inspect a container"))?;
+        let networks =
+            found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
+        let mounts =
+            found.mounts.into_iter().flatten().filter_map(|mount| mount.name.or(mount.source));
+        Ok(networks.into_keys().chain(mounts).collect())
+    }
+
     /// Returns the container that occupies the static IP address of the container `name`, provided
     /// that the occupant has no static address itself.
     pub async fn find_static_ip_occupant(

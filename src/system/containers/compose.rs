@@ -14,18 +14,18 @@ use lockkeeper_host::{
 };
 use lockkeeper_systemd::{
     oneshot::OneshotError,
-    scripts::{self, ScriptFailure, ScriptResult, ScriptSpec},
+    scripts::{self, Rights, ScriptFailure, ScriptResult, ScriptSpec},
 };
 use lockkeeper_workloads::{
     container_images::compose::{ComposeProject, ComposeStyle, name_before_interrupted_recreation},
     record::ContainerEngine,
 };
 use tracing::warn;
-use zbus::Connection;
 
 use super::{
     client::EngineClient, compose_approval::Approvals, compose_files::ProjectFiles,
     compose_labels::parse_compose_labels, error::ContainerError, images::DOCKER_CLI,
+    reader::Reader,
 };
 
 /// The paths at which Docker searches for its `compose` plugin.
@@ -53,10 +53,14 @@ pub enum ComposeError {
     #[error("{} does not exist; if it has moved, run `docker compose up -d --force-recreate` there; a project without any files needs the label lockkeeper.update=true on each service", .0.display())]
     Missing(PathBuf),
     #[error(
-        "{why}, and whoever can change its files could become root: read them, then run `rebootctl allow {}`",
+        "{why}, and whoever can change its files could become root: to review them, run `rebootctl allow {}`",
         quote_path(directory)
     )]
     Unapproved { why: String, directory: PathBuf },
+    #[error("{0}")]
+    Refused(String),
+    #[error("its files cannot be read: {0}")]
+    Unreadable(String),
     #[error(transparent)]
     Approval(#[from] StateFileError),
     #[error("cannot use the approved copy of its files")]
@@ -78,9 +82,11 @@ pub enum ComposeError {
 }
 
 /// Runs Compose for the projects of one engine.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Compose<'a> {
-    pub bus: &'a Connection,
+    pub reader: Reader<'a>,
+    /// The user who reads the project's own files, if they are not trusted.
+    pub reads_as: Option<u32>,
     pub client: &'a EngineClient,
     pub approvals: Approvals,
     /// The beginning of the units' names. Two processes need different ones.
@@ -90,10 +96,10 @@ pub struct Compose<'a> {
 /// Returns whether Compose would still read the trusted files that have the digest `files`.
 #[must_use]
 pub fn has_checked_files(project: &ComposeProject, files: &str) -> bool {
-    project.caller.copy.is_some() || {
-        let ProjectFiles { digest, doubt } = ProjectFiles::read(&project.source);
-        doubt.is_none() && (digest == files || project.caller.uid.is_none())
-    }
+    project.caller.copy.is_some()
+        || ProjectFiles::read(&project.source).is_ok_and(|found| {
+            found.doubt.is_none() && (found.digest == files || project.caller.uid.is_none())
+        })
 }
 
 pub(super) fn is_compose_1(version: &str) -> bool {
@@ -225,22 +231,30 @@ impl Compose<'_> {
         let uid = caller.uid.unwrap_or_default();
         // Docker runs the plugins in this directory.
         let config = if uid == 0 { Path::new("/root") } else { &caller.home }.join(".docker");
+        let variables = [
+            self.client.docker_host_variable(),
+            format!("DOCKER_CONFIG={}", config.display()),
+            format!("HOME={}", caller.home.display()),
+            format!("PWD={}", source.directory.display()),
+            format!("COMPOSE_COMPATIBILITY={}", project.style == ComposeStyle::Compatible),
+        ];
+        let mut environment: Vec<&str> = variables.iter().map(String::as_str).collect();
+        let rights =
+            self.reads_as.filter(|_| caller.copy.is_none()).map_or(Rights::Of(uid), |reader| {
+                // The model must be the one that root would get. Each thread's stack counts towards the limit.
+                environment.extend(["USER=root", "LOGNAME=root", "GOMAXPROCS=2"]);
+                Rights::Reader(reader)
+            });
         let spec = ScriptSpec {
             unit: &format!("{}-{name}.service", self.unit_prefix),
             description: &format!("lockkeeper: Compose project {name}"),
             program: &program,
             arguments: &plugin.iter().chain(arguments).copied().collect::<Vec<_>>(),
-            environment: &[
-                &self.client.docker_host_variable(),
-                &format!("DOCKER_CONFIG={}", config.display()),
-                &format!("HOME={}", caller.home.display()),
-                &format!("PWD={}", source.directory.display()),
-                &format!("COMPOSE_COMPATIBILITY={}", project.style == ComposeStyle::Compatible),
-            ],
+            environment: &environment,
             input: &[],
             limit,
         };
-        Ok(scripts::run_script_as(self.bus, &spec, uid).await?)
+        Ok(scripts::run_script_as(self.reader.bus, &spec, rights).await?)
     }
 }
 

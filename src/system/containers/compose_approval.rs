@@ -4,7 +4,7 @@
 //! a check and an update.
 
 use std::{
-    fs::DirBuilder,
+    fs::{self, DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
@@ -16,8 +16,11 @@ use lockkeeper_workloads::{
     container_images::compose::ProjectCheck,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 const SCHEMA: u32 = 1;
+/// Has the copies that are being reviewed.
+const DRAFTS_DIR: &str = "drafts";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Approval {
@@ -25,6 +28,63 @@ pub(super) struct Approval {
     pub source: ComposeSource,
     /// The check of the files at the time of the approval.
     pub check: ProjectCheck,
+    /// Versions before 0.5 showed root no model.
+    #[serde(default)]
+    pub was_shown: bool,
+}
+
+impl Approval {
+    pub fn new(source: ComposeSource, check: ProjectCheck) -> Self {
+        Self { schema: SCHEMA, source, check, was_shown: true }
+    }
+}
+
+/// All that Compose gets in place of a project's files.
+#[derive(Debug)]
+pub struct ModelCopy {
+    pub model: Value,
+    /// The model does not have the secrets that come from variables.
+    pub(super) variables: String,
+}
+
+impl ModelCopy {
+    fn write(&self, directory: &Path, project: &str) -> io::Result<PathBuf> {
+        let file = directory.join(format!("{project}.yml"));
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        state_file::replace_file_atomically(
+            &file.with_extension("env"),
+            self.variables.as_bytes(),
+            0o600,
+        )?;
+        state_file::replace_file_atomically(&file, self.model.to_string().as_bytes(), 0o600)?;
+        Ok(file)
+    }
+}
+
+/// What root is asked to approve.
+#[derive(Debug)]
+pub struct Review {
+    pub name: String,
+    pub shown: String,
+    /// It has parts that neither a container nor an earlier approval confirms.
+    pub needs_confirmation: bool,
+    /// How it differs from its containers. It cannot be approved then.
+    pub difference: Option<String>,
+    pub copy: ModelCopy,
+    pub(super) approval: Approval,
+}
+
+/// Keeps other reviews from using the drafts, and removes them in the end.
+#[derive(Debug)]
+pub struct DraftsLock {
+    drafts: PathBuf,
+    _lock: File,
+}
+
+impl Drop for DraftsLock {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.drafts);
+    }
 }
 
 /// The directory of the approvals, which only root can enter.
@@ -41,24 +101,34 @@ impl Approvals {
         state_file::read_state_file(&self.0.join(format!("{project}.json")), SCHEMA)
     }
 
-    /// The `variables` are kept beside the `model`, which does not have the secrets that come from them.
-    pub(super) fn store(
+    /// Returns the model of the project's last approval, if root has seen it.
+    pub(super) fn load_shown_model(
         &self,
         project: &str,
-        source: ComposeSource,
-        mut check: ProjectCheck,
-        [model, variables]: [&[u8]; 2],
-    ) -> io::Result<()> {
-        let copy = self.0.join(format!("{project}.yml"));
+        source: &ComposeSource,
+    ) -> Result<Option<Value>, StateFileError> {
+        let approval = self.load(project)?.filter(|last| last.was_shown && last.source == *source);
+        Ok(approval
+            .and_then(|last| serde_json::from_slice(&fs::read(last.check.caller.copy?).ok()?).ok()))
+    }
+
+    /// Waits for any other review to end.
+    pub fn lock_drafts(&self) -> io::Result<DraftsLock> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-        state_file::replace_file_atomically(&copy.with_extension("env"), variables, 0o600)?;
-        state_file::replace_file_atomically(&copy, model, 0o600)?;
-        check.caller.copy = Some(copy.clone());
-        state_file::write_state_file(
-            &copy.with_extension("json"),
-            &Approval { schema: SCHEMA, source, check },
-        )
-        .map_err(io::Error::other)
+        let lock = File::open(&self.0)?;
+        lock.lock()?;
+        Ok(DraftsLock { drafts: self.0.join(DRAFTS_DIR), _lock: lock })
+    }
+
+    pub(super) fn write_draft(&self, project: &str, copy: &ModelCopy) -> io::Result<PathBuf> {
+        copy.write(&self.0.join(DRAFTS_DIR), project)
+    }
+
+    pub fn store(&self, Review { name, copy, mut approval, .. }: Review) -> io::Result<()> {
+        let file = copy.write(&self.0, &name)?;
+        approval.check.caller.copy = Some(file.clone());
+        state_file::write_state_file(&file.with_extension("json"), &approval)
+            .map_err(io::Error::other)
     }
 
     /// Compose labels a container with the copy that it was created from. Puts the project's own files back.

@@ -11,11 +11,14 @@ use lockkeeper_host::accounts::LocalAccounts;
 use lockkeeper_workloads::{
     container::Container,
     container_images::{
+        approval::find_unconfirmed,
         compose::{
             ComposeCaller, ComposeProject, ProjectCheck, find_difference_in_dry_run,
             find_difference_in_hashes,
         },
-        compose_model::{RoleFacts, ServicesByProfile, digest_model, read_services},
+        compose_model::{
+            RoleFacts, ServicesByProfile, digest_model, find_side_effect, read_services,
+        },
     },
 };
 use serde_json::Value;
@@ -24,19 +27,20 @@ use super::{
     compose::{
         COMPOSE_QUERY_TIMEOUT, Compose, ComposeError, is_compose_1, is_plain_name, up_arguments,
     },
-    compose_files::{ProjectFiles, may_use_docker, read_variables},
-    yaml,
+    compose_approval::Approval,
+    compose_files::{ProjectFiles, may_use_docker},
+    user_files::MAX_FILE_MEGABYTES,
 };
 
 /// One check of one project.
-struct Checker<'a> {
-    compose: &'a Compose<'a>,
-    containers: &'a [Container],
-    stopped_by_hand: BTreeSet<String>,
+pub(super) struct Checker<'a> {
+    pub compose: Compose<'a>,
+    pub containers: &'a [Container],
+    pub stopped_by_hand: BTreeSet<String>,
     last: &'a ProjectCheck,
     /// Has no services, and root as its caller.
-    bare: ComposeProject,
-    files: ProjectFiles,
+    pub bare: ComposeProject,
+    pub files: ProjectFiles,
     version: String,
 }
 
@@ -48,48 +52,42 @@ impl Compose<'_> {
         containers: &[Container],
         last: &ProjectCheck,
     ) -> Result<ProjectCheck, ComposeError> {
-        let checker = Checker::new(self, containers, last).await?;
-        let ComposeProject { name, source, .. } = &checker.bare;
+        let mut checker = Checker::new(self, containers, last).await?;
+        let ComposeProject { name, source, .. } = checker.bare.clone();
         let Some(doubt) = checker.files.doubt.clone() else {
             return Ok(checker.check(&checker.possible_callers(), None).await?.0);
         };
         let unapproved =
             |why| ComposeError::Unapproved { why, directory: source.directory.clone() };
-        let approval = self.approvals.load(name)?.filter(|approval| approval.source == *source);
-        let approved = approval.ok_or_else(|| unapproved(doubt))?.check;
+        let approval = self.approvals.load(&name)?.filter(|approval| approval.source == source);
+        let Approval { check: approved, was_shown, .. } =
+            approval.ok_or_else(|| unapproved(doubt))?;
+        checker.files.digest = checker.digest_files().await?;
         if approved.files != checker.files.digest {
             return Err(unapproved("its files have changed since they were approved".to_owned()));
         }
-        match checker.check(std::slice::from_ref(&approved.caller), Some(&approved)).await {
-            Err(ComposeError::Changed(why)) => {
-                Err(unapproved(format!("it differs from what was approved ({why})")))
+        let (check, model) =
+            match checker.check(std::slice::from_ref(&approved.caller), Some(&approved)).await {
+                Err(ComposeError::Changed(why)) => {
+                    return Err(unapproved(format!("it differs from what was approved ({why})")));
+                }
+                result => result?,
+            };
+        if !was_shown {
+            let attached = checker.list_attachments().await?;
+            if let Some(part) =
+                find_unconfirmed((&name, &model), &check.services, &attached).first()
+            {
+                return Err(unapproved(format!("its approval has not shown {part}")));
             }
-            result => Ok(result?.0),
         }
-    }
-
-    /// Approves the present files of the project that has these `containers`. Returns its name.
-    pub async fn approve_project(&self, containers: &[Container]) -> Result<String, ComposeError> {
-        let none = ProjectCheck::default();
-        let checker = Checker::new(self, containers, &none).await?;
-        let mut callers = checker.possible_callers();
-        callers.retain(|caller| caller.uid == Some(0));
-        let (check, model) = checker.check(&callers, None).await?;
-        let ComposeProject { name, source, .. } = checker.bare;
-        let variables = read_variables(&source);
-        if ProjectFiles::read(&source).digest != check.files {
-            return Err(ComposeError::Changed("during the approval".to_owned()));
-        }
-        self.approvals
-            .store(&name, source, check, [model.as_bytes(), &variables])
-            .map_err(ComposeError::Copy)?;
-        Ok(name)
+        Ok(check)
     }
 }
 
 impl<'a> Checker<'a> {
-    async fn new(
-        compose: &'a Compose<'a>,
+    pub async fn new(
+        compose: &Compose<'a>,
         containers: &'a [Container],
         last: &'a ProjectCheck,
     ) -> Result<Self, ComposeError> {
@@ -105,13 +103,25 @@ impl<'a> Checker<'a> {
         };
         let stopped_by_hand =
             containers.iter().filter(is_stopped).map(|container| container.name.clone()).collect();
-        let files = ProjectFiles::read(&bare.source);
+        let files = ProjectFiles::read(&bare.source).map_err(ComposeError::Unreadable)?;
+        // A remote file has no owner here.
+        let reads_as = files.doubt.as_ref().map(|_| files.reader.unwrap_or(0));
+        let compose = Compose { reads_as, ..compose.clone() };
         Ok(Self { compose, containers, stopped_by_hand, last, bare, files, version })
+    }
+
+    /// Returns the digest of all files, as they are now.
+    pub async fn digest_files(&self) -> Result<String, ComposeError> {
+        let digest = match self.files.reader {
+            Some(uid) => self.compose.reader.digest(uid, &self.bare.source).await,
+            None => ProjectFiles::read(&self.bare.source).map(|files| files.digest),
+        };
+        digest.map_err(ComposeError::Unreadable)
     }
 
     /// Returns who may have started the project: its owner, root, or root with the owner's home.
     /// Programs load code from their home, so an owner without Docker does not count.
-    fn possible_callers(&self) -> Vec<ComposeCaller> {
+    pub fn possible_callers(&self) -> Vec<ComposeCaller> {
         let source = &self.bare.source;
         let mut owners = source
             .files
@@ -138,7 +148,7 @@ impl<'a> Checker<'a> {
         &self,
         callers: &[ComposeCaller],
         approved: Option<&ProjectCheck>,
-    ) -> Result<(ProjectCheck, String), ComposeError> {
+    ) -> Result<(ProjectCheck, Value), ComposeError> {
         let last = self.last;
         let is_untouched =
             last.covers(self.containers) && last.is_compose_1 == is_compose_1(&self.version);
@@ -175,11 +185,11 @@ impl<'a> Checker<'a> {
     }
 
     /// Reads the model as `caller`, with the profiles of the `known` check, or else with those that are in use.
-    async fn read_model(
+    pub async fn read_model(
         &self,
         caller: &ComposeCaller,
         known: Option<&ProjectCheck>,
-    ) -> Result<(ProjectCheck, String), ComposeError> {
+    ) -> Result<(ProjectCheck, Value), ComposeError> {
         let caller = ComposeCaller { uid: caller.uid.or(Some(0)), ..caller.clone() };
         let project = ComposeProject { caller: caller.clone(), ..self.bare.clone() };
         let (profiles, used_profiles) = match known {
@@ -195,9 +205,10 @@ impl<'a> Checker<'a> {
             let arguments: Vec<_> = options.chain(["config".to_owned()]).chain(format).collect();
             self.compose.query(&project, &arguments).await?
         };
-        let model: Value = serde_json::from_str(&text)
-            .or_else(|_| Ok(yaml::read_documents(&text)?.pop().unwrap_or_default()))
-            .map_err(ComposeError::BadModel)?;
+        let model = self.parse_model(&text).await?;
+        if let Some(why) = find_side_effect(&model) {
+            return Err(ComposeError::Refused(why));
+        }
         let services = read_services(&model);
         let Self { containers, stopped_by_hand, last, .. } = self;
         let facts =
@@ -214,7 +225,22 @@ impl<'a> Checker<'a> {
             ..ProjectCheck::default()
         };
         check.note_containers(containers);
-        Ok((check, text))
+        Ok((check, model))
+    }
+
+    /// Compose 1 prints YAML.
+    pub async fn parse_model(&self, text: &str) -> Result<Value, ComposeError> {
+        let Compose { reader, reads_as, .. } = &self.compose;
+        if reads_as.is_some() && text.len() as u64 > MAX_FILE_MEGABYTES << 20 {
+            return Err(ComposeError::BadModel(format!(
+                "it is larger than {MAX_FILE_MEGABYTES} MB"
+            )));
+        }
+        if let Ok(model) = serde_json::from_str(text) {
+            return Ok(model);
+        }
+        let documents = reader.parse_yaml(*reads_as, text).await;
+        Ok(documents.map_err(ComposeError::BadModel)?.pop().unwrap_or_default())
     }
 
     /// Returns the services of each profile, and the profiles that are in use. Others may not be valid together.
@@ -259,7 +285,7 @@ impl<'a> Checker<'a> {
     }
 
     /// `is_untouched`: nobody seems to have run `up` since the last check.
-    async fn find_difference(
+    pub async fn find_difference(
         &self,
         check: &ProjectCheck,
         is_untouched: bool,
@@ -276,8 +302,7 @@ impl<'a> Checker<'a> {
             return Ok(Some(format!("the service {name} has not run with them")));
         }
         let project = ComposeProject::new(containers, check);
-        let all: BTreeMap<_, _> =
-            project.started.clone().into_iter().chain(project.stopped.clone()).collect();
+        let all = project.all_services();
         if check.is_compose_1 {
             let services = all.into_keys().collect::<Vec<_>>().join(",");
             let output = self.compose.query(&project, &["config", "--hash", &services]).await?;
@@ -287,27 +312,42 @@ impl<'a> Checker<'a> {
             let orphan = orphan.map(|container| format!("{} is not in them", container.name));
             return Ok(orphan.or_else(|| find_difference_in_hashes(&output, &project, containers)));
         }
-        let dry_run = async |option: &[&str], services| {
-            let start = [&["--dry-run", "--ansi", "never", "up", "--no-start"], option].concat();
-            let (ended, output) = self
-                .compose
-                .run(&project, &up_arguments(&start, services, false), COMPOSE_QUERY_TIMEOUT)
-                .await?;
-            let output = format!("{output}\n{}", ended.output);
-            match ended.failure() {
-                // It may fail at the container that it only pretends to recreate, as when it copies a secret in.
-                Some(failure) if find_difference_in_dry_run(&output, &[]).is_none() => {
-                    Err(ComposeError::Failed(failure))
-                }
-                _ => Ok(find_difference_in_dry_run(&output, containers)),
-            }
-        };
-        match dry_run(&[], &all).await? {
+        match self.dry_run(&project, &[], &all).await? {
             // For older versions, a service that was last created without a stopped dependency differs.
             Some(_) if project.omits_dependencies => {
-                dry_run(&["--no-deps"], &project.started).await
+                self.dry_run(&project, &["--no-deps"], &project.started).await
             }
             difference => Ok(difference),
+        }
+    }
+
+    /// Returns whether [`Self::find_difference`] has to leave out the stopped services.
+    pub async fn may_hide_a_difference(
+        &self,
+        project: &ComposeProject,
+        check: &ProjectCheck,
+    ) -> Result<bool, ComposeError> {
+        Ok(project.omits_dependencies
+            && !check.is_compose_1
+            && self.dry_run(project, &[], &project.all_services()).await?.is_some())
+    }
+
+    async fn dry_run(
+        &self,
+        project: &ComposeProject,
+        option: &[&str],
+        services: &BTreeMap<String, usize>,
+    ) -> Result<Option<String>, ComposeError> {
+        let start = [&["--dry-run", "--ansi", "never", "up", "--no-start"], option].concat();
+        let arguments = up_arguments(&start, services, false);
+        let (ended, output) = self.compose.run(project, &arguments, COMPOSE_QUERY_TIMEOUT).await?;
+        let output = format!("{output}\n{}", ended.output);
+        match ended.failure() {
+            // It may fail at the container that it only pretends to recreate, as when it copies a secret in.
+            Some(failure) if find_difference_in_dry_run(&output, &[]).is_none() => {
+                Err(ComposeError::Failed(failure))
+            }
+            _ => Ok(find_difference_in_dry_run(&output, self.containers)),
         }
     }
 }

@@ -5,27 +5,28 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    fs::{self, File},
-    io::{self, Read as _},
-    os::unix::fs::OpenOptionsExt as _,
+    io,
     path::{Path, PathBuf},
 };
 
 use lockkeeper_core::digest::encode_hex;
 use lockkeeper_host::{
     accounts::UnixCredentials,
+    regular_file::read_regular_file,
     trust::{UntrustedFileError, resolve_path_of_trusted_users},
 };
 use lockkeeper_workloads::container::ComposeSource;
-use rustix::fs::OFlags;
+
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::yaml;
+use super::{
+    user_files::{MAX_FILE_MEGABYTES, choose_reader},
+    yaml,
+};
 
 /// Ends a cycle of includes through symbolic links.
 const MAX_PROJECT_FILES: usize = 1000;
-const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// The state of a project's files.
 #[derive(Debug)]
@@ -33,6 +34,8 @@ pub(super) struct ProjectFiles {
     pub digest: String,
     /// Why a user without Docker may be able to change them.
     pub doubt: Option<String>,
+    /// The user who has to read them, because root does not. `digest` is then incomplete.
+    pub reader: Option<u32>,
 }
 
 /// A file to check. A Compose file has the directory to which its paths are relative.
@@ -43,16 +46,23 @@ pub(super) fn may_use_docker(user: &UnixCredentials) -> bool {
 }
 
 impl ProjectFiles {
-    pub fn read(source: &ComposeSource) -> Self {
-        Self::read_under(Path::new("/"), source, &may_use_docker)
+    /// Fails if the files are past a limit.
+    pub fn read(source: &ComposeSource) -> Result<Self, String> {
+        Self::read_under(Path::new("/"), source, Some(&may_use_docker))
+    }
+
+    /// Only for the [helper](super::reader).
+    pub fn digest_untrusted(source: &ComposeSource) -> Result<String, String> {
+        Ok(Self::read_under(Path::new("/"), source, None)?.digest)
     }
 
     fn read_under(
         root: &Path,
         source: &ComposeSource,
-        is_trusted: &dyn Fn(&UnixCredentials) -> bool,
-    ) -> Self {
+        is_trusted: Option<&dyn Fn(&UnixCredentials) -> bool>,
+    ) -> Result<Self, String> {
         let (mut digest, mut doubt, mut seen) = (Sha256::new(), None, BTreeSet::new());
+        let mut reader = None;
         let dot_env = source.directory.join(".env");
 
         let variables = source.env_files.iter().chain([&dot_env]).map(|file| (file.clone(), None));
@@ -63,20 +73,30 @@ impl ProjectFiles {
                 continue;
             }
             if seen.len() > MAX_PROJECT_FILES {
-                doubt = Some("it has too many files".to_owned());
-                break;
+                return Err(format!("there are more than {MAX_PROJECT_FILES}"));
             }
             // A file that is missing must not be one that an untrusted user could create.
-            match resolve_path_of_trusted_users(root, &path, is_trusted) {
-                Ok(_) => {}
-                Err(UntrustedFileError::Inspect { source, .. })
+            match is_trusted
+                .and_then(|trust| resolve_path_of_trusted_users(root, &path, trust).err())
+            {
+                None => {}
+                Some(UntrustedFileError::Inspect { source, .. })
                     if matches!(
                         source.kind(),
                         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
                     ) => {}
-                Err(error) => _ = doubt.get_or_insert(error.to_string()),
+                Some(fault) => {
+                    (doubt, reader) = (Some(fault.to_string()), Some(choose_reader(&fault)));
+                    break;
+                }
             }
-            let content = read_regular_file(&under_root(root, &path));
+            let content = match read_regular_file(&under_root(root, &path), MAX_FILE_MEGABYTES) {
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                    return Err(format!("{}: {error}", path.display()));
+                }
+                // It may be missing, a pipe, or a directory such as Python's `.env`.
+                read => read.unwrap_or_default(),
+            };
             digest.update(path.as_os_str().as_encoded_bytes());
             digest.update(Sha256::digest(&content));
             let Some(base) = base else { continue };
@@ -85,27 +105,8 @@ impl ProjectFiles {
                 Err(why) => _ = doubt.get_or_insert(format!("{} {why}", path.display())),
             }
         }
-        Self { digest: encode_hex(&digest.finalize()), doubt }
+        Ok(Self { digest: encode_hex(&digest.finalize()), doubt, reader })
     }
-}
-
-/// Returns the files of variables that Compose itself reads, as one.
-pub(super) fn read_variables(source: &ComposeSource) -> Vec<u8> {
-    let default = [source.directory.join(".env")];
-    let files = if source.env_files.is_empty() { &default } else { &source.env_files[..] };
-    files.iter().map(|file| read_regular_file(file)).collect::<Vec<_>>().join(&b'\n')
-}
-
-/// Returns nothing for a missing file, a pipe, or a directory such as Python's `.env`.
-fn read_regular_file(path: &Path) -> Vec<u8> {
-    let mut content = Vec::new();
-    let flags = (OFlags::NONBLOCK | OFlags::NOCTTY).bits().cast_signed();
-    if fs::metadata(path).is_ok_and(|found| found.is_file())
-        && let Ok(file) = File::options().read(true).custom_flags(flags).open(path)
-    {
-        let _ = file.take(MAX_FILE_BYTES).read_to_end(&mut content);
-    }
-    content
 }
 
 fn under_root(root: &Path, path: &Path) -> PathBuf {
@@ -165,7 +166,7 @@ fn paths(value: &Value) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
+    use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use super::*;
 
@@ -203,14 +204,14 @@ mod tests {
     #[test]
     fn every_file_that_compose_reads_is_checked_and_digested() {
         let (dir, source) = project();
-        let read = || ProjectFiles::read_under(dir.path(), &source, &|_| true);
+        let read = || ProjectFiles::read_under(dir.path(), &source, Some(&|_| true)).unwrap();
         for (name, text) in FILES {
             let (before, path, is_read) =
                 (read().digest, dir.path().join(name), name != "b/mounted.env");
             fs::write(&path, format!("{text}# changed\n")).unwrap();
             assert_eq!(read().digest != before, is_read, "{name}");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o646)).unwrap();
-            assert_eq!(read().doubt.is_some(), is_read, "{name}");
+            assert_eq!(read().doubt.and(read().reader).is_some(), is_read, "{name}");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         }
     }
@@ -234,7 +235,7 @@ mod tests {
             ("services: {web: {extends: {file: ~/base.yml}}}", true),
         ] {
             fs::write(dir.path().join("compose.yml"), text).unwrap();
-            let files = ProjectFiles::read_under(dir.path(), &source, &|_| true);
+            let files = ProjectFiles::read_under(dir.path(), &source, Some(&|_| true)).unwrap();
             assert_eq!(files.doubt.is_some(), is_doubted, "{text}");
         }
     }

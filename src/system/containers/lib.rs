@@ -32,6 +32,7 @@ pub mod compose_approval;
 mod compose_check;
 mod compose_files;
 mod compose_labels;
+mod compose_review;
 mod error;
 mod events;
 #[cfg(test)]
@@ -42,10 +43,12 @@ pub mod login;
 mod podman;
 mod podman_compat;
 mod raw_http;
+pub mod reader;
 pub mod snapd;
 mod sockets;
 pub mod standalone;
 mod test_container;
+mod user_files;
 mod yaml;
 
 const PODMAN_SOCKET_UNIT: &str = "podman.socket";

@@ -209,6 +209,11 @@ impl ComposeProject {
     }
 
     #[must_use]
+    pub fn all_services(&self) -> BTreeMap<String, usize> {
+        self.started.clone().into_iter().chain(self.stopped.clone()).collect()
+    }
+
+    #[must_use]
     pub fn starts(&self, container: &Container) -> bool {
         self.started.contains_key(service_of(container))
     }

@@ -61,8 +61,26 @@ pub fn read_services(model: &Value) -> ServiceModels {
     all.map(|(name, service)| (name.clone(), read_service(service))).collect()
 }
 
-fn entries(mapping: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub(super) fn entries(mapping: &Value) -> impl Iterator<Item = (&String, &Value)> {
     mapping.as_object().into_iter().flatten()
+}
+
+/// Returns why Compose cannot be asked about `model`: even its dry run would start a provider or fetch an AI model.
+/// An update without them would drop the variables that they set.
+#[must_use]
+pub fn find_side_effect(model: &Value) -> Option<String> {
+    entries(&model["services"]).find_map(|(name, service)| {
+        let is_provider = |need: &&String| !model["services"][need]["provider"].is_null();
+        let provider = entries(&service["depends_on"]).map(|(need, _)| need).find(is_provider);
+        let what = match provider {
+            Some(provider) => format!("the provider {provider}"),
+            None => entries(&service["models"]).next().map(|(key, _)| format!("the model {key}"))?,
+        };
+        Some(format!(
+            "its service {name} needs {what}, which Compose starts even in a dry run: update the project by hand, \
+             and label its services lockkeeper.update=false"
+        ))
+    })
 }
 
 fn read_service(service: &Value) -> ServiceModel {

@@ -1,6 +1,7 @@
 //! Decisions about container image updates: which containers are updated together, whether they can
 //! be, and whether they have come back. The executor carries them out.
 
+pub mod approval;
 pub mod compose;
 pub mod compose_model;
 pub mod groups;

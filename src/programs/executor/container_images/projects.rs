@@ -1,16 +1,19 @@
 //! Keeps Compose's model of each project, which also knows the services that have no container.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+pub use lockkeeper_containers::reader::{READER_SUBCOMMAND, main as read_files};
 use lockkeeper_containers::{
-    self as containers, EngineClient, compose::Compose, compose_approval::Approvals,
+    self as containers, EngineClient, compose::Compose, compose_approval::Approvals, reader::Reader,
 };
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::restore_policies::restore_policy_from_labels;
 use lockkeeper_workloads::{
     container::{Container, ContainerEngine, PullRule},
     container_images::{
+        approval::{ApprovalAnswer, ApprovalOutcome},
         compose::ProjectChecks,
+        compose_model::digest_model,
         groups::{ContainerGroup, GroupKind},
         journal::ContainerUpdateJournal,
     },
@@ -27,7 +30,20 @@ pub const APPROVE_SUBCOMMAND: &str = "approve-project";
 
 pub(super) fn compose<'a>(context: &'a ExecutorContext, client: &'a EngineClient) -> Compose<'a> {
     let approvals = Approvals::in_state_dir(context.layout.state_dir());
-    Compose { bus: context.systemd.bus(), client, approvals, unit_prefix: "lockkeeper-compose" }
+    Compose {
+        reader: reader(context),
+        reads_as: None,
+        client,
+        approvals,
+        unit_prefix: "lockkeeper-compose",
+    }
+}
+
+pub(super) fn reader(context: &ExecutorContext) -> Reader<'_> {
+    Reader {
+        bus: context.systemd.bus(),
+        executor: context.executor_binary_path().unwrap_or_default(),
+    }
 }
 
 /// Lists an engine's containers, each with the files of its project.
@@ -89,18 +105,19 @@ pub(super) async fn complete_project(
     Ok(())
 }
 
-/// Approves the present files of the projects in `directory`, and returns their names.
+/// Approves the projects in `directory`, if their containers confirm their models, or these have the digest `confirmed`.
 ///
 /// Root calls this in a process of its own. As a D-Bus method, it would let the agent make a user root.
 pub async fn approve_projects(
     context: &ExecutorContext,
     directory: &str,
-) -> Result<Vec<String>, AnyError> {
+    confirmed: Option<&str>,
+) -> Result<ApprovalAnswer, AnyError> {
     let client = containers::connect_engine(ContainerEngine::Docker, &context.systemd).await?;
     let client = client.ok_or(WorkloadError::EngineStopped(ContainerEngine::Docker))?;
     let wanted =
         std::fs::canonicalize(directory).map_err(|error| format!("{directory}: {error}"))?;
-    let mut projects = HashMap::<String, Vec<Container>>::new();
+    let mut projects = BTreeMap::<String, Vec<Container>>::new();
     for own in list_containers(context, &client).await? {
         if let Some((labels, origin)) = own.compose.as_ref().zip(own.compose_origin.as_ref())
             && origin.source.directory.canonicalize().is_ok_and(|canonical| canonical == wanted)
@@ -108,13 +125,31 @@ pub async fn approve_projects(
             projects.entry(labels.project.clone()).or_default().push(own);
         }
     }
-    let (compose, mut names) =
-        (Compose { unit_prefix: "lockkeeper-approve", ..compose(context, &client) }, Vec::new());
+    let compose = Compose { unit_prefix: "lockkeeper-approve", ..compose(context, &client) };
+    let (_lock, mut reviews) = (compose.approvals.lock_drafts()?, Vec::new());
     for containers in projects.values().filter(|all| all.iter().any(Container::is_started)) {
-        names.push(compose.approve_project(containers).await?);
+        reviews.push(compose.review_project(containers).await?);
     }
-    if names.is_empty() {
+    if reviews.is_empty() {
         return Err(format!("no running Compose project was started in {directory}").into());
     }
-    Ok(names)
+    let shown = reviews.iter().map(|review| review.shown.as_str()).collect();
+    let digest = digest_model(&reviews.iter().map(|review| review.copy.model.clone()).collect());
+    let outcome = if let Some(why) = reviews.iter().find_map(|review| review.difference.as_ref()) {
+        ApprovalOutcome::Refused(format!(
+            "the containers differ from this ({why}): if you trust it, run `docker compose up -d`, with all \
+             variables in .env"
+        ))
+    } else if confirmed.is_some_and(|confirmed| confirmed != digest) {
+        ApprovalOutcome::Refused(
+            "this is not the model that was confirmed: review it again".to_owned(),
+        )
+    } else if confirmed.is_none() && reviews.iter().any(|review| review.needs_confirmation) {
+        ApprovalOutcome::Unconfirmed(digest)
+    } else {
+        let names = reviews.iter().map(|review| review.name.clone()).collect();
+        reviews.into_iter().try_for_each(|review| compose.approvals.store(review))?;
+        ApprovalOutcome::Approved(names)
+    };
+    Ok(ApprovalAnswer { shown, outcome })
 }

@@ -25,7 +25,7 @@ use lockkeeper_workloads::{
 
 use super::{
     journal::read_image_journal,
-    projects::{check_project, complete_project, list_containers},
+    projects::{check_project, complete_project, list_containers, reader},
     retag::allowed_container_images,
 };
 use crate::{
@@ -281,8 +281,12 @@ impl<'a> Survey<'a> {
                     for file in
                         unit.exec_start.iter().filter_map(|command| replayed_kube_file(command))
                     {
-                        if let Some(why) =
-                            client.find_obstacle_in_kube_file(&directory.join(file)).await?
+                        if let Some(why) = client
+                            .find_obstacle_in_kube_file(
+                                &directory.join(file),
+                                &reader(self.context),
+                            )
+                            .await?
                         {
                             return Ok(Some(why));
                         }

@@ -232,12 +232,6 @@ pub async fn accept_failed_machine_state(
 
 /// Allows a failed or rolled-back update to be tried again.
 pub async fn allow_update_retry(name: &str, output: OutputFormat) -> Result<u8, CliError> {
-    if name.starts_with(['/', '.']) {
-        let text = crate::image_slots::run_executor_subcommand("approve-project", &[name]).await?;
-        // A cycle that is under way refuses the check, and one follows it anyway.
-        let _ = agent_control_proxy().await?.check_and_stage_updates().await;
-        return output.print_change(true, &text);
-    }
     let lift = agent_control_proxy().await?.allow_denied_updates(name).await?.parse()?;
     let verb = if lift.data_steps.is_empty() { "allowed again" } else { "approved" };
     let mut names = lift.descriptions();

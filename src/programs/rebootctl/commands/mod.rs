@@ -2,6 +2,7 @@
 
 pub(crate) mod admin_store;
 pub(crate) mod agent;
+mod approve;
 mod audit;
 mod balancer;
 pub(crate) mod connection;
@@ -71,7 +72,13 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
             Box::pin(order::order_reboots(args)).await
         }
         CliCommand::Reboot(args) => request::request_reboot(args.own).await,
-        CliCommand::Allow { name, output } => agent::allow_update_retry(&name, output).await,
+        CliCommand::Allow { name, model, output } if name.starts_with(['/', '.']) => {
+            approve::approve_directory(&name, model, output).await
+        }
+        CliCommand::Allow { model: Some(_), .. } => {
+            Err(CliError::failed("--model is for a directory, whose path begins with / or ."))
+        }
+        CliCommand::Allow { name, output, .. } => agent::allow_update_retry(&name, output).await,
         CliCommand::Quarantine(args) => quarantine::run_quarantine_command(args).await,
         CliCommand::Rehearse(args) => request::request_rehearsal(args).await,
         CliCommand::Accept { names, reason, allow, output } => {

@@ -132,7 +132,7 @@ async fn is_in_fleet() -> bool {
         && LockConnection::Agent.fetch_quarantine().await.is_ok_and(|quarantine| quarantine.shared)
 }
 
-fn ask_yes_or_no(question: &str) -> Result<bool, CliError> {
+pub(super) fn ask_yes_or_no(question: &str) -> Result<bool, CliError> {
     write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

@@ -35,6 +35,8 @@ const BASE_SCRIPT_ENVIRONMENT: [&str; 3] = [
 /// The exit status with which systemd reports that a program could not be executed.
 const EXIT_STATUS_EXEC_FAILED: i32 = 203;
 const MAX_DOCUMENT_BYTES: usize = 16 << 20;
+pub const READER_MEGABYTES: u64 = 256;
+const CAP_DAC_READ_SEARCH: u64 = 1 << 2;
 
 /// Returns the three directories of a script set, such as `health.d`, lowest precedence first.
 #[must_use]
@@ -151,20 +153,57 @@ pub async fn run_script_in_unit(
     run_script_with_stdin_fd(bus, spec, input, Vec::new()).await
 }
 
-/// Like [`run_script_in_unit`], but as the user `uid`, and without input. Also returns the whole standard
-/// output, so the result has only the standard error.
+/// The user that a program runs as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rights {
+    Of(u32),
+    /// For a parser of this user's files. It has [`READER_MEGABYTES`] of memory. Unless it is root, it can read all
+    /// files but write none, and has no network. That right to read also keeps the user from tracing it.
+    Reader(u32),
+}
+
+impl Rights {
+    fn unit_properties(self) -> UnitProperties {
+        let (Self::Of(uid) | Self::Reader(uid)) = self;
+        let mut properties = vec![("User", uid.to_string().into())];
+        if self == Self::Reader(uid) {
+            properties.extend([
+                ("MemoryMax", (READER_MEGABYTES << 20).into()),
+                // This also holds for swap, and without the memory controller. It counts unused stacks, too.
+                ("LimitDATA", (READER_MEGABYTES << 21).into()),
+                ("LimitCORE", 0_u64.into()),
+            ]);
+        }
+        if self == Self::Reader(uid) && uid != 0 {
+            properties.extend([
+                ("CapabilityBoundingSet", CAP_DAC_READ_SEARCH.into()),
+                ("AmbientCapabilities", CAP_DAC_READ_SEARCH.into()),
+                ("NoNewPrivileges", true.into()),
+                ("ProtectSystem", "strict".into()),
+                ("ProtectHome", "read-only".into()),
+                ("PrivateTmp", true.into()),
+                ("PrivateDevices", true.into()),
+                ("PrivateNetwork", true.into()),
+            ]);
+        }
+        properties
+    }
+}
+
+/// Like [`run_script_in_unit`], but with other `rights`. Also returns the whole standard output, so the result has
+/// only the standard error.
 pub async fn run_script_as(
     bus: &Connection,
     spec: &ScriptSpec<'_>,
-    uid: u32,
+    rights: Rights,
 ) -> Result<(ScriptResult, String), OneshotError> {
+    let input =
+        oneshot::create_stdin(spec.input).map_err(OneshotError::wrap_io_error(spec.unit))?;
     let (all, output) = OutputTailReader::start(MAX_DOCUMENT_BYTES)
         .map_err(OneshotError::wrap_io_error(spec.unit))?;
-    let more = vec![
-        ("User", uid.to_string().into()),
-        ("StandardOutputFileDescriptor", Fd::from(OwnedFd::from(output)).into()),
-    ];
-    Ok((run_script_with_stdin_fd(bus, spec, None, more).await?, all.finish().await))
+    let mut more = rights.unit_properties();
+    more.push(("StandardOutputFileDescriptor", Fd::from(OwnedFd::from(output)).into()));
+    Ok((run_script_with_stdin_fd(bus, spec, input, more).await?, all.finish().await))
 }
 
 /// Like [`run_script_in_unit`], but takes an open file descriptor as the standard input.

@@ -1,0 +1,112 @@
+//! Prepares root's approval of a project. Its files are read once, and all that follows concerns a copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockkeeper_workloads::{
+    container::Container,
+    container_images::{
+        approval::{Attachments, find_unconfirmed, format_variables, reduce_model, show_model},
+        compose::{ComposeCaller, ComposeProject, ProjectCheck},
+    },
+};
+use serde_json::{Value, json};
+
+use super::{
+    compose::{Compose, ComposeError},
+    compose_approval::{Approval, ModelCopy, Review},
+    compose_check::Checker,
+};
+
+impl Compose<'_> {
+    /// Reviews the present files of the project that has these `containers`.
+    pub async fn review_project(&self, containers: &[Container]) -> Result<Review, ComposeError> {
+        let none = ProjectCheck::default();
+        let mut checker = Checker::new(self, containers, &none).await?;
+        checker.files.digest = checker.digest_files().await?;
+        let mut reviews = Vec::new();
+        for caller in checker.possible_callers().iter().filter(|caller| caller.uid == Some(0)) {
+            let review = checker.review(caller).await;
+            let is_match = review.as_ref().is_ok_and(|review| review.difference.is_none());
+            reviews.insert(if is_match { 0 } else { reviews.len() }, review);
+            if is_match {
+                break;
+            }
+        }
+        if checker.digest_files().await? != checker.files.digest {
+            return Err(ComposeError::Refused("its files are being changed; try again".to_owned()));
+        }
+        reviews.swap_remove(0)
+    }
+}
+
+impl Checker<'_> {
+    async fn review(&self, caller: &ComposeCaller) -> Result<Review, ComposeError> {
+        let (ComposeProject { name, source, .. }, approvals) =
+            (&self.bare, &self.compose.approvals);
+        let (first, mut model) = self.read_model(caller, None).await?;
+        let attached = self.list_attachments().await?;
+        let secrets =
+            reduce_model(&mut model, &first.services, &attached).map_err(ComposeError::Refused)?;
+        let variables = format_variables(&model, &self.read_variables(caller, &secrets).await?);
+        let copy = ModelCopy { model, variables };
+        let draft = approvals.write_draft(name, &copy).map_err(ComposeError::Copy)?;
+        let caller = ComposeCaller { copy: Some(draft), ..caller.clone() };
+        let (check, _) = self.read_model(&caller, Some(&first)).await?;
+
+        let difference = self.find_difference(&check, false).await?;
+        let mut unconfirmed = find_unconfirmed((name, &copy.model), &check.services, &attached);
+        let project = ComposeProject::new(self.containers, &check);
+        if difference.is_none() && self.may_hide_a_difference(&project, &check).await? {
+            unconfirmed.extend(project.stopped.keys().map(|name| format!("services.{name}")));
+        }
+        // The hash lacks `depends_on` too, which can make a job of a service that root has stopped.
+        let revived = self.containers.iter().filter(|one| {
+            project.starts(one)
+                && (one.status == "created" || self.stopped_by_hand.contains(&one.name))
+        });
+        let revived = revived.flat_map(|one| &one.compose);
+        unconfirmed.extend(revived.map(|labels| format!("services.{}", labels.service)));
+        let before = approvals.load_shown_model(name, source)?;
+        Ok(Review {
+            name: name.clone(),
+            shown: show_model((name, &copy.model), before.as_ref(), &unconfirmed),
+            needs_confirmation: !unconfirmed.is_empty() && before.as_ref() != Some(&copy.model),
+            difference,
+            approval: Approval::new(source.clone(), check),
+            copy,
+        })
+    }
+
+    pub(super) async fn list_attachments(&self) -> Result<Attachments, ComposeError> {
+        let mut all = Attachments::new();
+        for container in self.containers {
+            let Some(labels) = &container.compose else { continue };
+            let own = self.compose.client.list_attachments(&container.id).await?;
+            all.entry(labels.service.clone()).or_default().extend(own);
+        }
+        Ok(all)
+    }
+
+    /// Has Compose fill in the variables `names`, since only it knows its syntax of `.env`.
+    async fn read_variables(
+        &self,
+        caller: &ComposeCaller,
+        names: &BTreeSet<String>,
+    ) -> Result<Value, ComposeError> {
+        if names.is_empty() {
+            return Ok(Value::Null);
+        }
+        let blanks: BTreeMap<_, _> =
+            names.iter().map(|name| (name, format!("${{{name}}}"))).collect();
+        let form = ModelCopy { model: json!({"x-lockkeeper": blanks}), variables: String::new() };
+        let file = self
+            .compose
+            .approvals
+            .write_draft(&self.bare.name, &form)
+            .map_err(ComposeError::Copy)?;
+        let mut project = ComposeProject { caller: caller.clone(), ..self.bare.clone() };
+        project.source.files.push(file);
+        let text = self.compose.query(&project, &["config", "--format=json"]).await?;
+        Ok(self.parse_model(&text).await?["x-lockkeeper"].clone())
+    }
+}
