@@ -16,6 +16,8 @@ PLAIN = {"lab-plain": Kind.PLAIN}
 OWN_CONFIG = "/etc/lockkeeper/conf.d/case.toml"
 HOOK = "/etc/lockkeeper/hooks.d/pre-containers/backup"
 ROLLED_BACK, OUT_OF_SERVICE = 7, 8
+# Each line is ten times the one before.
+EXPANDING_YAML = "x-0: &a0 [text]\n" + "".join(f"x-{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]\n" for n in range(1, 8))
 
 
 class Host(Cases):

@@ -4,16 +4,11 @@ If micromamba is installed, the nodes get conda-forge's newest Compose.
 
 from __future__ import annotations
 
-import shutil
-import tempfile
-from pathlib import Path
-
-from lab import etcd, host
+from lab import etcd
 from lab.fleet import Lab, each
+from lab.newest_compose import PLUGIN, newest_compose
 from lab.node import Node
 from scenarios.well_known_projects import compare
-
-PLUGIN = "/usr/local/lib/docker/cli-plugins/docker-compose"
 
 
 def scenario(lab: Lab) -> None:
@@ -31,12 +26,3 @@ def scenario(lab: Lab) -> None:
     driver = nodes[0].script("docker info --format '{{.ServerVersion}} {{.DriverStatus}}'")
     assert "io.containerd.snapshotter" in driver, driver
     lab.say(f"Docker {driver.strip()}, with Compose from {'conda-forge' if compose else 'Debian'}")
-
-
-def newest_compose() -> bytes | None:
-    if not shutil.which("micromamba"):
-        return None
-    with tempfile.TemporaryDirectory() as folder:
-        options = ["--root-prefix", folder, "--prefix", f"{folder}/env", "--override-channels", "--channel", "conda-forge"]
-        host.command("env", f"HOME={folder}", "micromamba", "create", "--quiet", "--yes", *options, "docker-compose", timeout=600)
-        return Path(folder, "env/bin/docker-compose").read_bytes()

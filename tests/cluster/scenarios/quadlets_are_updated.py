@@ -7,7 +7,7 @@ from __future__ import annotations
 import json
 
 from lab import archives
-from lab.container_host import OWN_CONFIG, ROLLED_BACK, Host
+from lab.container_host import EXPANDING_YAML, OWN_CONFIG, ROLLED_BACK, Host
 from lab.fleet import Lab
 from lab.stand_ins import PASSWORD, USER
 from lab.wait import until
@@ -46,6 +46,9 @@ def pod_is_updated_and_comes_back(host: Host) -> None:
     try:
         host.publish("front:1", 2)
         assert "set `imagePullPolicy: IfNotPresent`" in host.apply(1)
+        node.write("/etc/containers/systemd/pod.yml", f"{EXPANDING_YAML}{text}")
+        node.script("chown daemon /etc/containers/systemd/pod.yml")
+        assert "more than 256 MB" in host.apply(1)
         node.write("/etc/containers/systemd/pod.yml", text.replace("name: cache,", "name: cache, imagePullPolicy: IfNotPresent,"))
         host.apply()
         host.publish("front:1", 3, EXIT=1)
