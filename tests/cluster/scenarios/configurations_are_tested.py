@@ -99,6 +99,7 @@ def bind(_: Node) -> Daemon:
         {
             "echo 'include \"/etc/bind/gone.key\";' >> /etc/bind/named.conf.local": "named.conf.local",
             "echo 'OPTIONS=\"-u bind -c /etc/bind/other.conf\"' >> /etc/default/named": "other.conf",
+            "chmod 600 /etc/bind/named.conf.local": "permission denied",
         },
         ('echo \'zone "example.com" { type master; file "/etc/bind/gone"; };\' >> /etc/bind/named.conf.local',),
     )

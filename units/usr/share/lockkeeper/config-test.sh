@@ -9,7 +9,7 @@ set -f
 load_unit() {
     # With these settings, the service sees other files than root does here.
     if systemctl cat "$1" | grep -v '^BindReadOnlyPaths=/dev/log:[^ ]*$' | grep -Eq \
-        '^ *((Dynamic)?User|Root(Directory|Image)|WorkingDirectory|Bind(ReadOnly)?Paths|TemporaryFileSystem|[A-Za-z]*Credential[A-Za-z]*) *='; then
+        '^\s*((Dynamic)?User|Root(Directory|Image)|WorkingDirectory|Bind(ReadOnly)?Paths|TemporaryFileSystem|[A-Za-z]*Credential[A-Za-z]*)\s*='; then
         exit 0
     fi
     start=$(systemctl show --value -p ExecStart "$1" | sed -n 's/.* argv\[\]=\(.*\) ; ignore_errors=.*/\1/p')
