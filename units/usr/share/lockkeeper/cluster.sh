@@ -36,12 +36,28 @@ property() {
     systemctl show --value --property="$2" "$1"
 }
 
-# UNIT: prints the options of setpriv for its account. A service can choose what is in its configuration, so the
-# files and options that are named there are used only with its own rights.
+# UNIT: prints its account as USER:GROUP. A unit without User= may give up root by itself.
 account_of() {
     user=$(property "$1" User) group=$(property "$1" Group)
-    echo "--reuid=${user:=root} --regid=${group:-$(id -g "$user")} --init-groups"
+    [ -n "$user" ] || user=$(awk '$1 == "Uid:" { print $2 }' "/proc/$(property "$1" MainPID)/status") ||
+        fail "$1 has no main process, so its account is unknown; set User= in its unit"
+    echo "$user:${group:-$(id -g "$user")}"
 }
+
+# ACCOUNT COMMAND...: a service can choose what is in its configuration, so the files and options that are named
+# there are used only with its own rights. The service can inspect the command, which therefore gets no controlling
+# terminal, and of the hook's variables only those that match $own_variables. `env -i` would show them in `ps`.
+run_as() (
+    target=$1
+    shift
+    HOME=$(getent passwd "${target%:*}" | cut -d : -f 6)
+    set -- setsid --wait setpriv --reuid="${target%:*}" --regid="${target#*:}" --init-groups -- "$@"
+    others=$(awk -v kept="^(HOME|PATH|LANG|LC_[A-Z]+|${own_variables:-PATH})\$" '
+        BEGIN { for (name in ENVIRON) if (name !~ kept && name ~ /^[A-Za-z_][A-Za-z0-9_]*$/) print name }') || exit
+    # shellcheck disable=SC2086 # these are several
+    unset $others
+    exec "$@"
+)
 
 # PATTERN...: prints the units that run, start or have failed.
 list_units() {
