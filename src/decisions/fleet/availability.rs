@@ -32,7 +32,8 @@ pub struct Member {
     pub groups: Vec<String>,
     /// Without an outage that no longer counts.
     pub availability: Availability,
-    pub is_queued: bool,
+    /// It is queued, and its turn is coming.
+    pub is_about_to_begin: bool,
     /// Its next report to the hub is late, but it does not count as silent yet.
     pub is_late: bool,
 }
@@ -70,12 +71,16 @@ impl Member {
         };
         let due =
             report.timings.report.map(|secs| SignedDuration::from_secs(secs.into()) + REPORT_DELAY);
+        // Agents up to 0.4 report only a halt.
+        let is_stalled = report.is_stalled || machine.find_verdict(VerdictCode::Halted).is_some();
         Some(Self {
             id: id.to_owned(),
             name: text::sanitize_to_one_line(&machine.record.name),
             groups: report.groups.clone(),
             availability,
-            is_queued: machine.record.phase == "queued" && machine.silent_secs.is_none(),
+            is_about_to_begin: machine.record.phase == "queued"
+                && machine.silent_secs.is_none()
+                && !is_stalled,
             is_late: machine
                 .heard
                 .zip(due)
@@ -175,7 +180,7 @@ pub fn check_group(
     };
 
     if let Some((first, _)) =
-        out.iter().find(|(member, outage)| member.is_queued && outage.kind.has_failed())
+        out.iter().find(|(member, outage)| member.is_about_to_begin && outage.kind.has_failed())
     {
         let why = format!("{} {IS_OUT_OF_SERVICE}, and takes its turn first", first.name);
         return Err(Wait { why, is_brief: false });

@@ -12,10 +12,11 @@ use lockkeeper_core::{
         policy::{Mode, Policy},
         recovery::Recovery,
         request::RequestStatus,
-        state::State,
+        state::{Phase, State},
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
+    lock::stall::is_stalled,
     packages::{
         kept_back::KeptBackPackage,
         plan::{PackageInclusionReason, Plan, PlanId},
@@ -193,6 +194,8 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         takes_no_slot: false,
         is_off: policy.mode == Mode::Off,
         takes_orders: policy.accepts_orders && policy.mode == Mode::Active,
+        is_stalled: matches!(state.phase, Phase::Queued { .. })
+            && state.store.view.as_ref().is_some_and(|views| is_stalled(views, &policy.node)),
         rollback: find_rollback(inputs),
         quarantine: Some(state.quarantine_status()),
         availability: Some(inputs.availability.clone()),

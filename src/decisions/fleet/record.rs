@@ -183,6 +183,9 @@ pub struct NodeUpdateStatus {
     /// The machine carries out orders for itself alone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub takes_orders: bool,
+    /// It is queued, but [cannot begin](lockkeeper_core::lock::stall) for now.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stalled: bool,
     /// The update that it could roll back, and until when.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback: Option<(PlanId, Timestamp)>,

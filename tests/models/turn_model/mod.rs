@@ -1,21 +1,23 @@
 //! Model checking of the two rules that come after the slot: a group keeps its majority, and a version has
 //! one first use. Services and power fail, agents crash, reports stay away, and writes get lost or arrive
-//! late.
+//! late. Groups overlap, and some of them are halted or locked.
 //!
 //! Safety is checked whenever a machine goes down. Progress is checked from every state, with a fair
 //! schedule: failed machines get their turn at once, and all others when the outage ends or is a week old.
+//! While a group is stalled, the machines outside it still finish.
 
 mod world;
 
 use std::collections::{HashSet, VecDeque};
 
-use world::{Action, Mutant, Scope, World};
+use world::{Action, Mutant, Scope, Stall, World};
 
-const ACTIONS: [Action; 8] = [
+const ACTIONS: [Action; 9] = [
     Action::Step,
     Action::Report,
     Action::LateWrite,
     Action::Recover,
+    Action::Stall,
     Action::ServiceFails,
     Action::PowerFails,
     Action::Interrupt { gives_up: false },
@@ -30,6 +32,7 @@ const fn majority(
 ) -> Scope {
     Scope {
         groups,
+        stalls: None,
         updating,
         reliable: 0,
         max,
@@ -52,6 +55,27 @@ const PAIR: Scope = majority(&["g"; 2], 2, 1, 2);
 const THREE: Scope = majority(&["g"; 3], 3, 1, 1);
 const FIVE_WITH_TWO_SLOTS: Scope = Scope { reliable: 2, ..majority(&["g"; 5], 2, 2, 1) };
 const BAD_VERSION: Scope = first_use(&["g", "h"], false, 2);
+
+/// The first machine may fail, and is also in `h`. Without it, `g` has a majority to spare.
+const fn failure_in_two_groups(stall: Stall) -> Scope {
+    Scope {
+        stalls: Some(("h", stall)),
+        reliable: 4,
+        ..majority(&["gh", "g", "g", "g", "g"], 2, 1, 1)
+    }
+}
+
+const fn overlapping(
+    groups: &'static [&'static str],
+    stalled: &'static str,
+    stall: Stall,
+) -> Scope {
+    Scope {
+        stalls: Some((stalled, stall)),
+        keeps_majority: false,
+        ..majority(groups, groups.len(), 1, 0)
+    }
+}
 
 /// Lets the machines take one step each, round after round, until they are finished. `known` has the
 /// worlds from which that is known to happen.
@@ -89,7 +113,8 @@ fn check_progress(scope: &Scope, world: &World, known: &mut HashSet<u64>) -> Res
         return Ok(());
     }
     run_fairly(scope, world.clone(), true, known)?;
-    later.has_week_passed = true;
+    // In these scopes, no outage takes a majority, so nothing has to wait for a week.
+    later.has_week_passed = scope.stalls.is_none();
     run_fairly(scope, later, false, known)
 }
 
@@ -137,6 +162,16 @@ fn a_version_has_one_first_use_and_then_reaches_all() {
 }
 
 #[test]
+fn a_stalled_machine_holds_up_no_other_group() {
+    assert_no_violation(&[
+        failure_in_two_groups(Stall::Halt),
+        failure_in_two_groups(Stall::ManualLock),
+        overlapping(&["gh", "gk", "k"], "h", Stall::OverdueHolder),
+        overlapping(&["gh", "gk", "g"], "hk", Stall::Halt),
+    ]);
+}
+
+#[test]
 fn every_mutant_is_detected() {
     for (mutant, scope, expected) in [
         (Mutant::NoRollCall, PAIR, "no majority"),
@@ -147,6 +182,12 @@ fn every_mutant_is_detected() {
         (Mutant::EndsUnseenFirstUses, BAD_VERSION, "a second machine"),
         (Mutant::SilenceEndsFirstUse, BAD_VERSION, "a second machine"),
         (Mutant::ReadsQuarantineFirst, BAD_VERSION, "a second machine"),
+        (Mutant::StalledMachineGoesFirst, failure_in_two_groups(Stall::Halt), "wait for ever"),
+        (
+            Mutant::MakesWayOnlyInHalts,
+            overlapping(&["gh", "g"], "h", Stall::ManualLock),
+            "wait for ever",
+        ),
     ] {
         let found = search(&Scope { mutant, ..scope });
         assert!(found.as_ref().is_err_and(|why| why.contains(expected)), "{mutant:?}: {found:?}");

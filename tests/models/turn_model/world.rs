@@ -1,5 +1,5 @@
 //! The machines of a fleet and their store, one request at a time. The decisions are those of production:
-//! `Member::new`, `check_group` and `FirstUses`.
+//! `Member::new`, `check_group`, `FirstUses` and `lock::stall`.
 
 use std::{
     cell::RefCell,
@@ -8,7 +8,11 @@ use std::{
 };
 
 use lockkeeper_core::{
-    lock::{first_use::FirstUses, semaphore::GroupViews},
+    lock::{
+        first_use::FirstUses,
+        semaphore::{GroupViews, LockQueueTicket, LockSlotHolder},
+        stall::{holds_up_others, is_stalled},
+    },
     packages::version::NamedVersion,
 };
 use lockkeeper_fleet::{
@@ -22,6 +26,8 @@ use support::{
     claims,
 };
 
+use crate::normalize::canonical_halt;
+
 /// A deliberate mistake, which the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutant {
@@ -34,12 +40,24 @@ pub enum Mutant {
     EndsUnseenFirstUses,
     SilenceEndsFirstUse,
     ReadsQuarantineFirst,
+    StalledMachineGoesFirst,
+    MakesWayOnlyInHalts,
+}
+
+/// Why a group admits no machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Stall {
+    Halt,
+    ManualLock,
+    OverdueHolder,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Scope {
-    /// The group of each machine.
+    /// The groups of each machine, one letter for each.
     pub groups: &'static [&'static str],
+    /// The groups that may stall, and how. Only then are the queues ordered, which multiplies the states.
+    pub stalls: Option<(&'static str, Stall)>,
     /// So many machines, from the first, have the update.
     pub updating: usize,
     /// So many, from the last, never fail, and answer at once.
@@ -52,6 +70,12 @@ pub struct Scope {
     pub mutant: Mutant,
 }
 
+impl Scope {
+    fn share_group(&self, machine: usize, groups: &str) -> bool {
+        groups.chars().any(|group| self.groups[machine].contains(group))
+    }
+}
+
 /// A set of machines.
 type Machines = u8;
 
@@ -60,6 +84,7 @@ struct Report {
     has_failed: bool,
     is_silent: bool,
     is_queued: bool,
+    is_stalled: bool,
     /// Whose current roll call it answers.
     answered: Machines,
 }
@@ -109,6 +134,7 @@ pub enum Action {
     Report,
     LateWrite,
     Recover,
+    Stall,
     ServiceFails,
     PowerFails,
     /// The agent crashes, or gets no answer. It begins its phase again, or gives up its slot.
@@ -120,6 +146,10 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     machines: Vec<Machine>,
+    /// The tickets of all queues, oldest first.
+    queue: Vec<usize>,
+    /// The machines in a group that is stalled now.
+    stalled: Machines,
     first_uses: FirstUses,
     is_quarantined: bool,
     was_unpacked: bool,
@@ -154,6 +184,8 @@ impl World {
         };
         Self {
             machines: (0..scope.groups.len()).map(machine).collect(),
+            queue: Vec::new(),
+            stalled: 0,
             first_uses: FirstUses::default(),
             is_quarantined: false,
             was_unpacked: false,
@@ -181,9 +213,10 @@ impl World {
     }
 
     pub fn is_finished(&self, only_failed: bool) -> bool {
-        self.all_that(|machine| {
+        let unfinished = self.all_that(|machine| {
             !machine.is_off && machine.phase != Phase::Done && (machine.has_failed || !only_failed)
-        }) == 0
+        });
+        unfinished & !self.stalled == 0
     }
 
     pub fn apply(&mut self, scope: &Scope, index: usize, action: Action) -> Result<(), String> {
@@ -198,9 +231,20 @@ impl World {
         }
         let callers =
             self.all_that(|machine| matches!(machine.phase, Phase::Asking | Phase::Judging(..)));
+        let reports_stall = action == Action::Report
+            && has(self.stalled, index)
+            && scope.mutant != Mutant::StalledMachineGoesFirst
+            && is_stalled(&self.queues_seen_by(scope, index), &index.to_string());
         let machine = &mut self.machines[index];
         match action {
-            Action::Recover => (machine.has_failed, machine.is_off) = (false, false),
+            Action::Recover => {
+                (machine.has_failed, machine.is_off, self.stalled) = (false, false, 0);
+            }
+            Action::Stall => {
+                let groups = scope.stalls.map_or("", |(groups, _)| groups);
+                let members = (0..scope.groups.len()).filter(|it| scope.share_group(*it, groups));
+                self.stalled = members.map(|member| 1 << member).sum();
+            }
             Action::LateWrite => {
                 if let Some(write) = machine.late_write.take() {
                     self.write_first_use(scope, index, &write);
@@ -212,8 +256,13 @@ impl World {
                 let looks = scope.mutant != Mutant::AnswersWithoutLooking || callers == 0;
                 let has_failed = if looks { machine.has_failed } else { machine.report.has_failed };
                 let is_queued = has_failed && machine.phase == Phase::Queued;
-                machine.report =
-                    Report { has_failed, is_silent: false, is_queued, answered: callers };
+                machine.report = Report {
+                    has_failed,
+                    is_silent: false,
+                    is_queued,
+                    is_stalled: is_queued && reports_stall,
+                    answered: callers,
+                };
             }
             Action::Report => machine.report.is_silent = false,
             _ => self.machines[index].phase = self.next_phase(scope, index)?,
@@ -255,21 +304,72 @@ impl World {
             machine.missed &=
                 if machine.holds_slot() && machine.phase != Phase::Down { out } else { 0 };
         }
+        // The ticket of a machine without power expires.
+        let waiting = self.all_that(|machine| machine.phase == Phase::Queued && !machine.is_off);
+        self.queue.retain(|index| has(waiting, *index));
+    }
+
+    /// A machine reads only its own groups.
+    fn queues_seen_by(&self, scope: &Scope, index: usize) -> GroupViews {
+        let mut views = views(scope, self.all_that(Machine::holds_slot));
+        views.retain(|group, _| scope.share_group(index, group));
+        for (group, view) in &mut views {
+            let waiters = self.queue.iter().filter(|it| scope.share_group(**it, group));
+            view.queue = waiters
+                .map(|it| LockQueueTicket::from_claim(&claims::holder(&it.to_string())))
+                .collect();
+            let stall = scope
+                .stalls
+                .filter(|(groups, _)| self.stalled != 0 && groups.contains(group.as_str()));
+            let other = claims::holder("other");
+            match stall.map(|(_, stall)| stall) {
+                Some(Stall::Halt) => view.slots.halt = Some(canonical_halt()),
+                _ if scope.mutant == Mutant::MakesWayOnlyInHalts => {}
+                Some(Stall::ManualLock) => {
+                    view.slots.holders.push(LockSlotHolder { nonce: String::new(), ..other });
+                }
+                Some(Stall::OverdueHolder) => {
+                    view.slots.holders.push(LockSlotHolder { overdue: true, ..other });
+                }
+                None => {}
+            }
+        }
+        views
+    }
+
+    /// Takes a ticket, or a new one to let the others pass. Returns whether the machine is admitted.
+    fn wait_in_queue(&mut self, scope: &Scope, index: usize) -> bool {
+        let is_stalled = has(self.stalled, index);
+        if is_stalled && holds_up_others(&self.queues_seen_by(scope, index), &index.to_string()) {
+            self.queue.retain(|other| *other != index);
+        }
+        if scope.stalls.is_some() && !self.queue.contains(&index) {
+            self.queue.push(index);
+            return false;
+        }
+        let holders = self.all_that(Machine::holds_slot);
+        let has_room = |group: char| {
+            let is_rival =
+                |other: &usize| has(holders, *other) && scope.groups[*other].contains(group);
+            (0..self.machines.len()).filter(is_rival).count() < scope.max
+        };
+        let mut ahead = self.queue.iter().take_while(|other| **other != index);
+        !is_stalled
+            && scope.groups[index].chars().all(has_room)
+            && !ahead.any(|other| scope.share_group(*other, scope.groups[index]))
     }
 
     fn next_phase(&mut self, scope: &Scope, index: usize) -> Result<Phase, String> {
         let holders = self.all_that(Machine::holds_slot);
         let reports: Vec<Report> = self.machines.iter().map(|machine| machine.report).collect();
-        let is_rival =
-            |other: &usize| has(holders, *other) && scope.groups[*other] == scope.groups[index];
-        let has_room = (0..self.machines.len()).filter(is_rival).count() < scope.max;
         let reads_first = scope.mutant == Mutant::ReadsQuarantineFirst;
         Ok(match self.machines[index].phase.clone() {
             Phase::Idle if self.judge(scope, index, reports.clone(), false) == Decision::Begin => {
                 Phase::Queued
             }
-            Phase::Queued if has_room => {
-                self.machines[index].report.is_queued = false;
+            Phase::Queued if self.wait_in_queue(scope, index) => {
+                let report = &mut self.machines[index].report;
+                (report.is_queued, report.is_stalled) = (false, false);
                 Phase::Admitted
             }
             phase @ (Phase::Idle | Phase::Queued | Phase::Done) => phase,
@@ -333,18 +433,18 @@ impl World {
             return Err("a second machine unpacks a version that has not worked yet".to_owned());
         }
         let own = &self.machines[index];
-        let group =
-            || (0..self.machines.len()).filter(|other| scope.groups[*other] == scope.groups[index]);
         let stays = |other: &usize| {
             *other != index
                 && !has(own.missed, *other)
                 && self.machines[*other].phase != Phase::Down
         };
         let is_bound = scope.keeps_majority && !own.has_failed && !self.has_week_passed;
-        if is_bound
-            && group().any(|other| has(own.missed, other))
-            && 2 * group().filter(stays).count() <= group().count()
-        {
+        let loses_majority = |name: char| {
+            let group = || (0..self.machines.len()).filter(|it| scope.groups[*it].contains(name));
+            group().any(|other| has(own.missed, other))
+                && 2 * group().filter(stays).count() <= group().count()
+        };
+        if is_bound && scope.groups[index].chars().any(loses_majority) {
             return Err("a healthy machine goes down, and leaves no majority".to_owned());
         }
         Ok(())
@@ -420,7 +520,7 @@ impl World {
         self.first_uses.remove_ended(seen, &views(scope, holders & !silent));
         let node = index.to_string();
         self.first_uses
-            .begin_or_find_conflict((&node, scope.groups[index], token), &versions())
+            .begin_or_find_conflict((&node, &scope.groups[index][..1], token), &versions())
             .is_none()
     }
 }
@@ -462,33 +562,36 @@ impl Question {
             Member::new(&other.to_string(), &machine, wall(NOON))
         };
         let members: Vec<Member> = self.reports.iter().enumerate().filter_map(member).collect();
-        let (group, id) = (scope.groups[index], index.to_string());
+        let id = index.to_string();
         let freshness = if self.calls_roll { Freshness::RollCall("token") } else { Freshness::Any };
         let applicant =
             Applicant { id: &id, keeps_majority: scope.keeps_majority, freshness, is_known: true };
-        match check_group(
-            (group, &views(&scope, self.holders & !forgotten)[group].slots),
-            &members,
-            applicant,
-        ) {
-            Ok(()) => Decision::Begin,
-            Err(wait) if wait.is_brief => Decision::AskAgain,
-            Err(_) => Decision::GiveUp,
+        let views = views(&scope, self.holders & !forgotten);
+        let own = views.iter().filter(|(group, _)| scope.share_group(index, group));
+        let waits = own.filter_map(|(group, view)| {
+            check_group((group, &view.slots), &members, applicant).err()
+        });
+        match waits.min_by_key(|wait| wait.is_brief) {
+            None => Decision::Begin,
+            Some(wait) if wait.is_brief => Decision::AskAgain,
+            Some(_) => Decision::GiveUp,
         }
     }
 }
 
 fn views(scope: &Scope, holders: Machines) -> GroupViews {
     let mut views = GroupViews::new();
-    for (index, group) in scope.groups.iter().enumerate() {
-        let slots = &mut views.entry((*group).to_owned()).or_default().slots;
-        slots.holders.extend(has(holders, index).then(|| claims::holder(&index.to_string())));
+    for (index, groups) in scope.groups.iter().enumerate() {
+        for group in groups.chars() {
+            let slots = &mut views.entry(group.to_string()).or_default().slots;
+            slots.holders.extend(has(holders, index).then(|| claims::holder(&index.to_string())));
+        }
     }
     views
 }
 
 /// An outage has lasted for `age` seconds.
-fn fleet_machine(group: &str, report: Report, has_answered: bool, age: u32) -> FleetMachine {
+fn fleet_machine(groups: &str, report: Report, has_answered: bool, age: u32) -> FleetMachine {
     let availability = Availability {
         keeps_majority: true,
         outage: report
@@ -497,7 +600,8 @@ fn fleet_machine(group: &str, report: Report, has_answered: bool, age: u32) -> F
         answered: has_answered.then(|| "token".to_owned()).into_iter().collect(),
     };
     let status = NodeUpdateStatus {
-        groups: vec![group.to_owned()],
+        groups: groups.chars().map(String::from).collect(),
+        is_stalled: report.is_stalled,
         availability: Some(availability),
         ..NodeUpdateStatus::default()
     };

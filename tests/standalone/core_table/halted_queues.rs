@@ -1,13 +1,19 @@
-//! Tests that a machine of a halted group does not hold up the queues of its other groups.
+//! Tests that a machine of a halted or locked group does not hold up the queues of its other groups.
 
 use lockkeeper_core::{
     cycle::{
         event::{EffectOutcome, Event},
         state::Phase,
     },
-    lock::semaphore::{GroupHalt, LockGroupView, LockQueueTicket},
+    lock::{
+        semaphore::{GroupHalt, LockGroupView, LockQueueTicket, LockSlotHolder},
+        stall::holds_up_others,
+    },
 };
-use support::builders::{NIGHT, job, now, plan, policy, staged_state, wall, with_running_effect};
+use support::{
+    builders::{NIGHT, job, now, plan, policy, staged_state, wall, with_running_effect},
+    claims::holder,
+};
 
 use super::{quarantine::Agent, rollback::probed};
 
@@ -56,5 +62,24 @@ fn halted_machine_queues_again_only_behind_a_machine_that_is_not_halted() {
             assert_eq!(agent.answer(probed(Vec::new())), "acquire-slot");
             assert_eq!(agent.send(Event::Tick), "");
         }
+    }
+}
+
+#[test]
+fn machine_is_stalled_only_by_slots_that_are_not_about_to_be_released() {
+    let manual = |node| LockSlotHolder { nonce: String::new(), ..holder(node) };
+    let overdue = LockSlotHolder { overdue: true, ..holder("db-2") };
+    for (max, taken, expected) in [
+        (1, holder("db-2"), false),
+        (1, overdue.clone(), true),
+        (2, overdue, false),
+        (1, manual("db-2"), true),
+        (2, manual("db-2"), false),
+        (2, manual("db-1"), true),
+    ] {
+        let mut db = group("db-1", false);
+        (db.slots.max, db.slots.holders) = (max, vec![taken]);
+        let views = [("db".to_owned(), db), ("rack".to_owned(), group("db-1 web-1", false))].into();
+        assert_eq!(holds_up_others(&views, "db-1"), expected, "{views:?}");
     }
 }

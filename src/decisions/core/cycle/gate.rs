@@ -272,18 +272,6 @@ pub fn is_no_group_halted(state: &State) -> bool {
     views.is_some_and(|views| views.values().all(|view| view.slots.halt.is_none()))
 }
 
-/// Returns whether `node` waits for the end of a halt, and is ahead of a machine that does not.
-pub(crate) fn blocks_other_group(state: &State, node: &str) -> bool {
-    let views = || state.store.view.iter().flat_map(|views| views.values());
-    let is_halted = |id: &str| {
-        let halted = views().filter(|view| view.slots.halt.is_some());
-        halted.flat_map(|view| &view.queue).any(|ticket| ticket.node == id)
-    };
-    let mut behind =
-        views().flat_map(|view| view.queue.iter().skip_while(|ticket| ticket.node != node));
-    is_halted(node) && behind.any(|ticket| !is_halted(&ticket.node))
-}
-
 /// Returns whether a halt for the failure of `job` ends once the machine is back in service.
 pub(crate) fn is_halt_temporary(job: &Job, policy: &Policy) -> bool {
     match (job.blame(), job.first_failure()) {

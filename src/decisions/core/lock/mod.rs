@@ -10,4 +10,5 @@ pub mod node_lookup;
 pub mod order;
 pub mod overdue;
 pub mod semaphore;
+pub mod stall;
 pub mod turn;

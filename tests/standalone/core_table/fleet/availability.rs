@@ -19,7 +19,8 @@ use super::builders::{add_machine, holder};
 const DAY: u32 = 86_400;
 
 /// Builds the other machines of a group, one for each letter: in service (`.`), holding a slot (`h`),
-/// not answering (`?`), switched off (`o`), failed (`f`), failed and queued (`q`), failed after its update
+/// not answering (`?`), switched off (`o`), failed (`f`), failed and queued (`q`), the same but
+/// stalled (`s`) or, with version 0.4, halted (`t`), failed after its update
 /// (`l`), the same with version 0.3 (`v`), or in another group (`x`). Capitals have been so for eight days.
 fn group_of(others: &str) -> (Fleet, GroupSemaphore) {
     let (mut fleet, mut slots) = (Fleet::default(), GroupSemaphore::default());
@@ -29,7 +30,7 @@ fn group_of(others: &str) -> (Fleet, GroupSemaphore) {
         let (letter, since) = (letter.to_ascii_lowercase(), wall(NOON - i64::from(age)));
         add_machine(&mut fleet, &name, |report| {
             let kind = match letter {
-                'f' | 'q' | 'x' => Some(OutageKind::Failure),
+                'f' | 'q' | 's' | 't' | 'x' => Some(OutageKind::Failure),
                 'l' => Some(OutageKind::LateFailure),
                 _ => None,
             };
@@ -42,6 +43,8 @@ fn group_of(others: &str) -> (Fleet, GroupSemaphore) {
                 'v' => report
                     .other_verdicts
                     .push(Verdict::new(VerdictCode::FailedLater, "so").with_start_time(since)),
+                's' => report.is_stalled = true,
+                't' => report.other_verdicts.push(Verdict::new(VerdictCode::Halted, "so")),
                 'x' => report.groups = vec!["db".to_owned()],
                 _ => {}
             }
@@ -50,7 +53,7 @@ fn group_of(others: &str) -> (Fleet, GroupSemaphore) {
         match letter {
             'h' => slots.holders.push(holder(&name, false)),
             'o' => machine.silent_secs = Some(age.into()),
-            'q' => "queued".clone_into(&mut Arc::make_mut(&mut machine.record).phase),
+            'q' | 's' | 't' => "queued".clone_into(&mut Arc::make_mut(&mut machine.record).phase),
             _ => {}
         }
     }
@@ -93,6 +96,9 @@ fn more_than_half_of_a_group_stays_in_service() {
         ("oh..", false, true),
         ("q...", false, true),
         ("Q...", true, true),
+        ("s...", true, true),
+        ("t...", true, true),
+        ("s", false, true),
         (&fifty, true, true),
     ] {
         assert_eq!(

@@ -11,7 +11,7 @@ use crate::{
         gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
     },
-    lock::{author::Author, semaphore::GroupHalt},
+    lock::{author::Author, semaphore::GroupHalt, stall::holds_up_others},
 };
 
 impl StateMachine<'_> {
@@ -26,12 +26,12 @@ impl StateMachine<'_> {
                 let keep = gate::pending_job(&self.state, self.policy).is_some_and(|job| {
                     gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
                 });
-                if !keep || gate::blocks_other_group(&self.state, &self.policy.node) {
-                    // The snapshot's order of the queues must not count against the next tickets.
-                    for view in
-                        self.state.store.view.iter_mut().flat_map(|views| views.values_mut())
-                    {
-                        view.queue.clear();
+                let (views, node) = (&mut self.state.store.view, &self.policy.node);
+                if !keep || views.as_ref().is_some_and(|views| holds_up_others(views, node)) {
+                    // The snapshot's order of the queues must not count against the next tickets,
+                    // but the machine is still stalled when it queues again.
+                    for view in views.iter_mut().flat_map(|views| views.values_mut()) {
+                        view.queue.retain(|ticket| keep && ticket.node == *node);
                     }
                     self.enter_phase(Phase::Leaving);
                 }
