@@ -16,7 +16,7 @@ async fn main() -> ExitCode {
         eprintln!("rebootctl: {}", format_error_chain(&error));
         return ExitCode::FAILURE;
     }
-    match cli::run_cli(args).await {
+    match Box::pin(cli::run_cli(args)).await {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error) => {

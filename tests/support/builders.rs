@@ -138,7 +138,17 @@ pub fn job(plan: Option<PlanId>) -> Job {
 pub fn rollback_request(plan: PlanId, now: bool) -> RollbackRequest {
     let reason = "rollback of package-0, requested by alice".to_owned();
     let (at, until) = (wall(NIGHT), wall(NIGHT + 3 * 86_400));
-    RollbackRequest { plan, change: None, reason, at, until, now, refused: None, automatic: false }
+    RollbackRequest {
+        plan,
+        change: None,
+        reason,
+        at,
+        until,
+        now,
+        refused: None,
+        automatic: false,
+        order: None,
+    }
 }
 
 /// Returns a fresh agent state at time `at`, whose next update check is an hour away.

@@ -265,7 +265,8 @@ pub(crate) fn add_shared_settings(
             }
             FREEZE => {
                 show_entries(values, (FREEZE, settings.freezes.len()), shown, &source);
-                settings.freezes.extend(read.freezes);
+                let dated = |freeze| MaintenanceFreeze { set_at: Some(setting.at), ..freeze };
+                settings.freezes.extend(read.freezes.into_iter().map(dated));
             }
             DENY => {
                 settings.packages.deny.extend(read.deny);

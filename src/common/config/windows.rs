@@ -93,7 +93,13 @@ pub(crate) fn build_freeze(keys: FreezeKeys, entry: &mut Entry<'_>) -> Option<Ma
         let help = format!("swap the dates, or write to = \"{from}\" for one day");
         return input.conflict(&format!("ends on {to}, before it begins on {from}"), &help);
     }
-    Some(MaintenanceFreeze { from, to, zone: entry_zone_or_system_zone(time_zone, entry), reason })
+    Some(MaintenanceFreeze {
+        from,
+        to,
+        zone: entry_zone_or_system_zone(time_zone, entry),
+        reason,
+        set_at: None,
+    })
 }
 
 fn entry_zone_or_system_zone(zone: Option<TimeZone>, entry: &mut Entry<'_>) -> TimeZone {

@@ -375,7 +375,8 @@ verdict_codes! {
         run("Find out what keeps requesting reboots. To reboot once more", "rebootctl reboot"),
         holding(Cycle);
     /// An administrator has cancelled the update (`rebootctl cancel`) before anything was changed.
-    /// The next one can begin an hour later, or with `rebootctl reboot`.
+    /// The next one can begin an hour later, or with `rebootctl reboot`. Or a freeze has ended a
+    /// request that was waiting; that is shown for a day.
     CalledOff = "called-off", Normal, "called off";
     /// A member of etcd runs on this machine, and another one is not healthy, or too few would be
     /// left. `rebootctl doctor` says what to do.

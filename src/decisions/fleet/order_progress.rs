@@ -49,7 +49,7 @@ fn progress_of(
                 .map_or_else(|| machine.record.phase.replace("steady", "preparing"), String::from),
         ),
         None if machine.silent_secs.is_some() => (None, "not reporting".to_owned()),
-        None => (None, "has not taken the order yet".to_owned()),
+        None => (None, "has not taken the order".to_owned()),
     };
     let is_working = request.is_some()
         && outcome.is_none()

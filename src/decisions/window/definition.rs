@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::{
+    Timestamp,
     civil::{Date, Time, Weekday},
     tz::TimeZone,
 };
@@ -58,4 +59,6 @@ pub struct MaintenanceFreeze {
     pub zone: TimeZone,
     /// The reason for the freeze, which `rebootctl explain` shows.
     pub reason: String,
+    /// For a freeze of a group or the fleet, when the setting that holds it was last changed.
+    pub set_at: Option<Timestamp>,
 }

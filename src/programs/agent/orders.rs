@@ -13,7 +13,7 @@ use lockkeeper_core::{
     lock::{
         author::Author,
         change::{SemaphoreAdminOp, SemaphoreChange},
-        order::{MachineAction, MachineOrder},
+        order::MachineAction,
         semaphore::GroupViews,
     },
 };
@@ -37,13 +37,14 @@ pub(super) fn take_own_order(
     bus: &zbus::Connection,
     inputs: &UnboundedSender<DriverInput>,
 ) {
-    let mut orders = views.values().filter_map(|view| view.slots.order.as_deref());
+    let mut orders = views.values().filter_map(|view| view.slots.order.as_ref());
     let own = orders.find_map(|order| {
         let is_new =
             order.expires > clock::wall_clock_now() && !state.seen_orders.contains(&order.id);
-        Some((order.id, order.machine.clone().filter(|machine| is_new && machine.node == node)?))
+        let machine = order.machine.as_ref().filter(|machine| is_new && machine.node == node)?;
+        Some((order.clone(), machine.action.clone()))
     });
-    let Some((id, MachineOrder { action, .. })) = own else { return };
+    let Some((order, action)) = own else { return };
     let (bus, state, inputs) = (bus.clone(), state.clone(), inputs.clone());
     tokio::spawn(Box::pin(async move {
         let request = match action {
@@ -59,8 +60,8 @@ pub(super) fn take_own_order(
                 })
             }
         };
-        let _ =
-            inputs.send(DriverInput::Event(Event::Ordered { id, request: request.map(Box::new) }));
+        let _ = inputs
+            .send(DriverInput::Event(Event::Ordered { order, request: request.map(Box::new) }));
     }));
 }
 

@@ -151,5 +151,6 @@ pub(super) fn build_rollback_request(
         now,
         refused: None,
         automatic: false,
+        order: None,
     })
 }

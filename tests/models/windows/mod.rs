@@ -73,6 +73,7 @@ fn freeze(from: &str, to: &str, zone_name: &str) -> MaintenanceFreeze {
         to: to.parse().unwrap(),
         zone: zone(zone_name),
         reason: format!("{from} to {to}"),
+        set_at: None,
     }
 }
 

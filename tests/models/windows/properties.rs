@@ -91,7 +91,13 @@ fn freezes(
         let date = zone(zone_name).to_datetime(near).date();
         let from = date.saturating_add(jiff::Span::new().days(first));
         let to = from.saturating_add(jiff::Span::new().days(length));
-        MaintenanceFreeze { from, to, zone: zone(zone_name), reason: "frozen".to_owned() }
+        MaintenanceFreeze {
+            from,
+            to,
+            zone: zone(zone_name),
+            reason: "frozen".to_owned(),
+            set_at: None,
+        }
     });
     vec(freeze, 0..3)
 }

@@ -77,7 +77,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         (
             "refused order",
             Event::Ordered {
-                id: jiff::Timestamp::UNIX_EPOCH,
+                order: Box::new(super::requests::order()),
                 request: Err("it cannot".to_owned()),
             },
         ),

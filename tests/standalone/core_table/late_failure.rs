@@ -17,7 +17,7 @@ use support::builders::{NOON, idle_state, now, plan, policy, staged_state, wall}
 
 use super::rollback::{complete_effect, explanation_text, handle_event, noon, probed};
 
-fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
+pub fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
     Event::LateFailure(Some(Box::new(late_failure(suspect, may_roll_back))))
 }
 

@@ -131,18 +131,13 @@ fn command_aborted_before_it_runs_is_cleaned_up() {
         ("draining", "returning"),
         ("recording", "returning"),
     ] {
-        for state in [
-            handle_event(
-                &advance_to_phase(phase),
-                Event::Command(RunCommandEvent::Ended(own_caller())),
-            ),
-            handle_event(
-                &advance_to_phase(phase),
-                Event::Command(RunCommandEvent::Disconnected(own_caller())),
-            ),
-            handle_event(&advance_to_phase(phase), Event::Admin(AdminRequest::Cancel)),
-            restart_agent(advance_to_phase(phase), 2),
-        ] {
+        let events = [
+            Event::Command(RunCommandEvent::Ended(own_caller())),
+            Event::Command(RunCommandEvent::Disconnected(own_caller())),
+            Event::Admin(AdminRequest::Cancel),
+        ];
+        let states = events.into_iter().map(|event| handle_event(&advance_to_phase(phase), event));
+        for state in states.chain([restart_agent(advance_to_phase(phase), 2)]) {
             assert_eq!((state.phase.name(), state.command), (next, None), "{phase}");
         }
     }

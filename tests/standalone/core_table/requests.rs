@@ -7,6 +7,7 @@ use lockkeeper_core::{
     cycle::{
         command::RunCommandEvent,
         event::{AdminRequest, EffectOutcome, Event},
+        explain::explain_agent_state,
         gate::request_status,
         invariants::check_step_invariants,
         policy::{Mode, Policy},
@@ -14,13 +15,18 @@ use lockkeeper_core::{
         request::{InstallRequest, RequestOutcome, RequestStatus},
         state::{Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
+        verdict::VerdictCode,
     },
     health::{Evidence, HealthReport},
-    lock::{order::FleetOrder, semaphore::LockGroupView},
+    lock::{
+        order::{FleetOrder, MachineAction, MachineOrder},
+        semaphore::LockGroupView,
+    },
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
         named::NamedPackages,
     },
+    window::MaintenanceFreeze,
 };
 use lockkeeper_fleet::{order_progress::OrderProgress, overview::Fleet};
 use support::builders::{
@@ -28,7 +34,10 @@ use support::builders::{
     staged_state, wall,
 };
 
-use super::{events::checked, fleet::builders::add_machine, manual::sample_command};
+use super::{
+    events::checked, fleet::builders::add_machine, late_failure::failure_of,
+    manual::sample_command, rollback::probed,
+};
 
 /// An agent outside its maintenance window.
 struct Agent {
@@ -37,7 +46,7 @@ struct Agent {
     time: i64,
 }
 
-fn order() -> FleetOrder {
+pub fn order() -> FleetOrder {
     FleetOrder {
         id: wall(NOON),
         packages: vec!["openssl".into()],
@@ -415,4 +424,145 @@ fn a_check_that_began_before_the_request_does_not_answer_it() {
         agent.prepare(checked(None, Evidence::No));
         assert_eq!(agent.outcome(), expected);
     }
+}
+
+/// Returns a freeze of one day, so many `days` after that of [`NOON`].
+fn freeze(days: i64) -> MaintenanceFreeze {
+    let zone = jiff::tz::TimeZone::UTC;
+    let from = zone.to_datetime(wall(NOON + days * 86_400)).date();
+    MaintenanceFreeze { from, to: from, zone, reason: "a sale".to_owned(), set_at: None }
+}
+
+/// Returns the events of each request that ignores the schedule. Those of an order begin with a reading of the lock.
+fn urgent_requests() -> Vec<Vec<Event>> {
+    let install = || Event::Install(InstallRequest { packages: Vec::new(), order: None });
+    let reboot = || Event::Admin(AdminRequest::Reboot { now: true });
+    let rollback = || Event::RollBack(rollback_request(plan(2).id, true));
+    let own_order = |action, request| {
+        let only = MachineOrder { node: "web-1".to_owned(), action };
+        let order = FleetOrder::for_machine(only, order().id, order().expires);
+        let ordered =
+            Event::Ordered { order: Box::new(order.clone()), request: Ok(Box::new(request)) };
+        vec![store_with(Some(order)), ordered]
+    };
+    vec![
+        vec![Event::Admin(AdminRequest::Apply)],
+        vec![install()],
+        vec![reboot()],
+        vec![Event::Admin(AdminRequest::Rehearse { now: true })],
+        vec![rollback()],
+        vec![Event::Command(RunCommandEvent::Requested(sample_command()))],
+        vec![store_with(Some(order()))],
+        vec![store_with(Some(FleetOrder { packages: Vec::new(), ..order() }))],
+        own_order(MachineAction::Apply, install()),
+        own_order(MachineAction::Reboot, reboot()),
+        own_order(MachineAction::Rollback(plan(2).id), rollback()),
+    ]
+}
+
+impl Agent {
+    fn with_pending_work() -> Self {
+        let reboot_needed = Evidence::Yes { reasons: vec!["kernel".into()] };
+        Self::new(State { reboot_needed, ..staged_state(now(NOON, 1000)) })
+    }
+
+    fn request(&mut self, events: &[Event]) {
+        for event in events {
+            self.handle(event.clone());
+        }
+        if !self.state.named_packages().is_empty() {
+            self.stage(1);
+        }
+    }
+
+    /// Goes on until the phase is `goal`, and returns whether it has been reached.
+    fn reaches(&mut self, goal: &str) -> bool {
+        while let (PhaseEffectStatus::Running { id, .. }, phase) =
+            (self.state.task.clone(), self.state.phase.name())
+            && phase != goal
+        {
+            let outcome = match phase {
+                "probing" | "preflight" => probed(Vec::new()),
+                "queued" => EffectOutcome::SlotGranted,
+                "leaving" => EffectOutcome::LeftQueue { held: false },
+                _ => EffectOutcome::Released,
+            };
+            self.handle(done(id, outcome));
+        }
+        self.state.phase.name() == goal
+    }
+
+    /// Returns what the page or `rebootctl explain` says about a request that has ended before its cycle.
+    fn lapse_reason(&self) -> String {
+        let status = request_status(&self.state, &self.policy).unwrap_or_default();
+        if status.order.is_some() {
+            assert_eq!(status.outcome, Some(RequestOutcome::Cancelled));
+            return status.reason.into();
+        }
+        let explanation = explain_agent_state(&self.state, &self.policy, now(self.time, 1000));
+        explanation.find(VerdictCode::CalledOff).unwrap().text.to_string()
+    }
+}
+
+#[test]
+fn a_waiting_request_ends_with_a_new_freeze_and_with_its_order() {
+    type Act = fn(&mut Agent);
+    let add_freeze: Act = |agent| agent.policy.schedule.freezes.push(freeze(0));
+    // The days of the known freezes, what happens during the wait, and why that ends a request or only an order.
+    let rows: [(&[i64], Act, Option<&str>, bool); 7] = [
+        (&[], |_| (), None, false),
+        (&[0, 1], |_| (), None, false),
+        (&[], add_freeze, Some("a sale"), false),
+        (&[1], |agent| agent.time += 86_400, Some("a sale"), false),
+        (&[0, 1], |agent| agent.time += 86_400, Some("a sale"), false),
+        (&[], |agent| agent.time += 60, Some("the order has lapsed: "), true),
+        (&[], |agent| agent.handle(store_with(None)), Some("withdrawn"), true),
+    ];
+    for request in urgent_requests() {
+        for (row, (freezes, meanwhile, why, is_for_orders)) in rows.into_iter().enumerate() {
+            for phase in ["probing", "queued", "preflight"] {
+                let mut agent = Agent::with_pending_work();
+                agent.policy.schedule.freezes = freezes.iter().copied().map(freeze).collect();
+                agent.request(&request);
+                assert!(agent.reaches(phase), "{request:?}");
+                meanwhile(&mut agent);
+                let why = why.filter(|_| !is_for_orders || matches!(request[0], Event::Store(_)));
+                let case = format!("row {row} in {phase}: {request:?}");
+                assert_eq!(agent.reaches("draining"), why.is_none(), "{case}");
+                assert!(why.is_none_or(|why| agent.lapse_reason().contains(why)), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_order_that_is_taken_late_breaks_no_freeze_that_is_newer() {
+    for request in urgent_requests().iter().filter(|events| matches!(events[0], Event::Store(_))) {
+        for (set_at, begins) in [(NOON - 1, true), (NOON + 1, false)] {
+            let mut agent = Agent::with_pending_work();
+            agent.policy.schedule.freezes =
+                vec![MaintenanceFreeze { set_at: Some(wall(set_at)), ..freeze(0) }];
+            agent.time += 2;
+            agent.request(request);
+            assert_eq!(agent.reaches("draining"), begins, "{request:?}");
+            assert!(begins || agent.lapse_reason().contains("a sale"));
+        }
+    }
+}
+
+#[test]
+fn a_new_freeze_stops_neither_an_automatic_rollback_nor_a_cycle_that_has_begun() {
+    let by_hand = Event::RollBack(rollback_request(plan(2).id, true));
+    for events in [&[failure_of("web", true)][..], &[failure_of("web", true), by_hand]] {
+        let mut agent = Agent::new(idle_state(now(NOON, 1000)));
+        agent.request(events);
+        agent.policy.schedule.freezes.push(freeze(0));
+        assert!(agent.reaches("draining") && agent.state.rollback.unwrap().automatic);
+    }
+    let mut agent = Agent::new(staged_state(now(NOON, 1000)));
+    agent.install(&[]);
+    assert!(agent.reaches("draining"));
+    agent.policy.schedule.freezes.push(freeze(0));
+    agent.run_cycle("", &EffectOutcome::Applied);
+    assert_eq!(agent.outcome(), Some(RequestOutcome::Done));
 }

@@ -193,6 +193,7 @@ fn waiting_cases() -> Vec<VerdictCase> {
         to: jiff::civil::date(2026, 3, 5),
         zone: jiff::tz::TimeZone::UTC,
         reason: "year end".to_owned(),
+        set_at: None,
     };
     let frozen = MaintenanceSchedule { freezes: vec![freeze], ..nightly_schedule() };
     let spread =

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     disturbance::Disturbance,
     health::{Evidence, HealthReport, StartingWorkload},
-    lock::semaphore::GroupViews,
+    lock::{order::FleetOrder, semaphore::GroupViews},
     packages::{
         kept_back::KeptBackPackage,
         named::NamedPackages,
@@ -49,7 +49,7 @@ pub enum Event {
     /// An administrator requests a check, and the installation of what it finds.
     Install(InstallRequest),
     /// An order for only this machine has come, and stands for this `request`, or cannot be carried out.
-    Ordered { id: Timestamp, request: Result<Box<Self>, String> },
+    Ordered { order: Box<FleetOrder>, request: Result<Box<Self>, String> },
     /// An administrator allows a failed plan to be tried again.
     Allow(PlanId),
     /// The lock store's quarantine has been read.

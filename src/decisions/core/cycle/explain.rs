@@ -79,6 +79,7 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
         refused_update_verdict(state).filter(|_| !verdict_mentions_refused_update(&verdict, state)),
         last_blocked_start_verdict(state, policy, now),
         pending_request_verdict(state, &verdict),
+        recent_lapse_verdict(state, now),
         rollback_refused_verdict(state),
         rolled_back_packages_verdict(state),
         group_halted_verdict(state).filter(|_| state.phase.job_holding_slot().is_none()),
@@ -419,6 +420,12 @@ fn pending_request_verdict(state: &State, verdict: &Verdict) -> Option<Verdict> 
         .text
         .after(format!("{action} was requested and is waiting (`rebootctl cancel` cancels it): "));
     Some(Verdict::new(VerdictCode::RebootRequested, text).with_start_time(since))
+}
+
+fn recent_lapse_verdict(state: &State, now: Now) -> Option<Verdict> {
+    let is_recent = |since| now.wall.duration_since(since).as_hours() < 24;
+    let lapse = state.tracked_request.as_ref()?.lapse.as_deref()?;
+    lapse.since.is_some_and(is_recent).then(|| lapse.clone())
 }
 
 /// Reports what blocked the last attempt to start a cycle. Shown until an attempt succeeds, even

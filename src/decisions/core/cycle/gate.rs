@@ -212,6 +212,7 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
         outcome,
         reason,
         order: tracked.order,
+        expires: state.current_order().map(|order| order.expires),
         changed: tracked.changed,
         unconfigured: tracked.unconfigured.clone(),
         unmatched,

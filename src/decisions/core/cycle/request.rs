@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::verdict::Verdict;
 use crate::{lock::order::FleetOrder, packages::named::NamedPackages, reason::Reason};
 
 /// Begins the reason why a machine that has nothing more to install still lacks the fix.
@@ -42,6 +43,9 @@ pub struct TrackedRequest {
     pub unconfigured: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedPackages>,
+    /// Why the agent has ended a request that came from no order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lapse: Option<Box<Verdict>>,
 }
 
 /// Best first.
@@ -72,6 +76,9 @@ pub struct RequestStatus {
     /// Why the request has not succeeded, if that is known.
     pub reason: Reason,
     pub order: Option<Timestamp>,
+    /// When that order lapses, while it waits. Agents up to 0.4 leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
     /// Something has been installed or rolled back for the request, whatever its outcome.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changed: bool,

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::verdict::{Verdict, VerdictCode};
-use crate::{change::Change, packages::plan::PlanId};
+use crate::{change::Change, lock::order::FleetOrder, packages::plan::PlanId};
 
 /// A request to roll back the last confirmed update. It is kept until the rollback has run or is
 /// cancelled.
@@ -30,6 +30,9 @@ pub struct RollbackRequest {
     /// The agent has made the request, after a late failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub automatic: bool,
+    /// Set if the request came from the fleet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<Box<FleetOrder>>,
 }
 
 impl RollbackRequest {

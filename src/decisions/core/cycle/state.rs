@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use jiff::{Timestamp, civil::Date};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -110,6 +110,12 @@ pub struct State {
     /// A request to install that waits for its check, or that names packages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub install_request: Option<InstallRequest>,
+    /// The order to update only this machine, while the request that it has made is pending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apply_order: Option<Box<FleetOrder>>,
+    /// The first and last dates of the freezes that were in effect at the latest request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overridden_freezes: Vec<(Date, Date)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tracked_request: Option<TrackedRequest>,
     /// The ids of the fleet's latest orders that this machine has answered.
@@ -396,6 +402,8 @@ impl State {
             request: None,
             immediate_apply_since: None,
             install_request: None,
+            apply_order: None,
+            overridden_freezes: Vec::new(),
             tracked_request: None,
             seen_orders: Vec::new(),
             command: None,
@@ -461,6 +469,18 @@ impl State {
             _ if holds => RunCommandProgress::Ending,
             _ => RunCommandProgress::Over,
         }
+    }
+
+    pub(crate) fn order_to_install(&self) -> Option<&FleetOrder> {
+        let named = self.install_request.as_ref().and_then(|request| request.order.as_ref());
+        named.or(self.apply_order.as_deref())
+    }
+
+    /// Returns the order that a pending request has come from.
+    pub(crate) fn current_order(&self) -> Option<&FleetOrder> {
+        self.order_to_install()
+            .or_else(|| self.request.as_ref()?.order.as_ref())
+            .or_else(|| self.rollback.as_ref().filter(|it| it.is_pending())?.order.as_deref())
     }
 
     /// Returns the only packages that the next update may have; empty for all.

@@ -53,7 +53,13 @@ mod tests {
     fn update_check_waits_until_the_node_may_update() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let (from, to) = (date(2026, 12, 20), date(2026, 12, 31));
-        let freeze = MaintenanceFreeze { from, to, zone: TimeZone::UTC, reason: "holidays".into() };
+        let freeze = MaintenanceFreeze {
+            from,
+            to,
+            zone: TimeZone::UTC,
+            reason: "holidays".into(),
+            set_at: None,
+        };
         let schedule =
             MaintenanceSchedule { freezes: vec![freeze], ..MaintenanceSchedule::default() };
         let (frozen, free) = (at("2026-12-24T18:00:00Z"), at("2027-01-01T00:00:00Z"));

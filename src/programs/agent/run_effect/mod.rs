@@ -307,10 +307,14 @@ impl EffectRunner {
             let groups = context.lock_groups_to_queue_in(&report_view).await;
             let outcome = match context.store.acquire_slots(&groups, &claim, report_view).await {
                 Ok(_token) => {
-                    // The job is chosen next, so it should leave out what was denied in the last minute.
-                    if let Some(reader) = context.group_reader.clone() {
-                        let _ = tokio::time::timeout(SETTINGS_READ_TIMEOUT, reader.read_or_go_on())
-                            .await;
+                    // The job is chosen next, so it should leave out what was denied, frozen or
+                    // withdrawn in the last minute.
+                    if let Some(reader) = context.group_reader.clone()
+                        && let Ok(Ok(read)) =
+                            tokio::time::timeout(SETTINGS_READ_TIMEOUT, reader.read_or_go_on())
+                                .await
+                    {
+                        report_view(Ok(read.views));
                     }
                     EffectOutcome::SlotGranted
                 }

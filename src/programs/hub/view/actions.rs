@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
+    cycle::{
+        request::{RequestOutcome, RequestStatus},
+        state::SERVICE_STATUS_IN_SERVICE,
+    },
     lock::{
         author::Author,
         change::{SemaphoreAdminOp, SemaphoreChange},
@@ -229,11 +233,44 @@ impl<'a> Request<'a> {
         views.flat_map(|(group, view)| view.slots.halts().map(move |halt| (group, halt)))
     }
 
-    fn orders(&self) -> impl Iterator<Item = (&'a str, &'a FleetOrder)> {
+    /// Returns the orders that may still make a machine begin.
+    pub(super) fn orders(&self) -> impl Iterator<Item = (&'a str, &'a FleetOrder)> {
         let order = |group: &&'a str| {
             Some((*group, self.fleet.groups.get(*group)?.slots.order.as_deref()?))
         };
-        self.groups.iter().filter_map(order).filter(|(_, order)| order.expires > self.now)
+        self.groups.iter().filter_map(order).filter(|(_, order)| {
+            let outcome = self.find_ordered_machine(order).and_then(|(_, status)| status?.outcome);
+            // An aborted cycle is tried again.
+            order.expires > self.now && matches!(outcome, None | Some(RequestOutcome::Aborted))
+        })
+    }
+
+    /// Returns the machine of an order for one machine, and its report on that order.
+    fn find_ordered_machine(
+        &self,
+        order: &FleetOrder,
+    ) -> Option<(&'a FleetMachine, Option<&'a RequestStatus>)> {
+        let machine = self.fleet.machines.get(&order.machine.as_ref()?.node)?;
+        let status = machine.report().and_then(|report| report.order.as_ref());
+        Some((machine, status.filter(|status| status.order == Some(order.id))))
+    }
+
+    fn name_order(&self, order: &FleetOrder) -> String {
+        match self.find_ordered_machine(order) {
+            Some((machine, _)) => format!("{} ({})", describe_order(order), machine.record.name),
+            None => describe_order(order),
+        }
+    }
+
+    /// A group holds only one order, so a new one withdraws the `old`.
+    pub(super) fn describe_replaced(
+        &self,
+        old: impl Iterator<Item = (&'a str, &'a FleetOrder)>,
+    ) -> impl Iterator<Item = String> {
+        let names: BTreeSet<_> = old.map(|(_, order)| self.name_order(order)).collect();
+        names.into_iter().map(|name| {
+            format!("This replaces the order to {name}. A machine that has begun finishes.")
+        })
     }
 
     fn halt(&self) -> Proposal<'a> {
@@ -330,7 +367,7 @@ impl<'a> Request<'a> {
         Ok(Proposal {
             label: "Install now",
             title: format!("Install now in {}", self.scope),
-            explanation: "Each machine that has these packages updates them in its turn, and reboots if it has to. Nobody waits for a window, a freeze or a minimum age.",
+            explanation: "Each machine that has these packages updates them in its turn, and reboots if it has to. Nobody waits for a window, a minimum age, or a freeze that is in effect now.",
             ..self.order(packages, details)?
         })
     }
@@ -353,7 +390,7 @@ impl<'a> Request<'a> {
         Ok(Proposal {
             label: "Reboot now",
             title: format!("Reboot now in {}", self.scope),
-            explanation: "Each machine that needs a reboot, or holds an update back for one, installs its staged updates and reboots in its turn. Nobody waits for a window or a freeze.",
+            explanation: "Each machine that needs a reboot, or holds an update back for one, installs its staged updates and reboots in its turn. Nobody waits for a window, or for a freeze that is in effect now.",
             ..self.order(Vec::new(), vec![names])?
         })
     }
@@ -366,10 +403,8 @@ impl<'a> Request<'a> {
         if let Some((group, _)) = self.halts().next() {
             return Err(format!("Group {group} is halted. Resume it first."));
         }
-        let replaced: BTreeSet<_> = self.orders().map(|(_, order)| describe_order(order)).collect();
-        details.extend(
-            replaced.into_iter().map(|order| format!("This replaces the order to {order}.")),
-        );
+        details.extend(self.describe_replaced(self.orders()));
+        details.push("The order lapses after 24 hours, or if a freeze begins first.".to_owned());
         let expires = self.now.checked_add(ORDER_LIFETIME).unwrap_or(self.now);
         Ok(Proposal {
             details,
@@ -386,10 +421,15 @@ impl<'a> Request<'a> {
     }
 
     fn withdraw(&self) -> Proposal<'a> {
-        let orders = || {
-            self.orders().filter(|(_, order)| {
-                order.machine.is_none() && order.id.to_string() == self.fields.get("id")
-            })
+        let orders =
+            || self.orders().filter(|(_, order)| order.id.to_string() == self.fields.get("id"));
+        let describe = |(_, order): (&str, &FleetOrder)| {
+            let is_kept = self.find_ordered_machine(order).is_some_and(|(machine, status)| {
+                status.is_some_and(|status| status.expires.is_none())
+                    && machine.service() == SERVICE_STATUS_IN_SERVICE
+            });
+            let warning = "This machine has an older lockkeeper, which keeps an order that it has taken. Run `rebootctl cancel` on it, too.";
+            [self.name_order(order)].into_iter().chain(is_kept.then(|| warning.to_owned()))
         };
         let withdraw = |(group, order): (&str, &FleetOrder)| {
             StoreWrite::Group(group.to_owned(), SemaphoreAdminOp::WithdrawOrder { id: order.id })
@@ -398,7 +438,7 @@ impl<'a> Request<'a> {
             label: "Withdraw",
             title: "Withdraw the order".to_owned(),
             explanation: "Machines that have begun finish. The others wait for their windows again.",
-            details: orders().take(1).map(|(_, order)| describe_order(order)).collect(),
+            details: orders().take(1).flat_map(describe).collect(),
             notice: "The order is withdrawn.",
             changes: orders().map(withdraw).collect(),
             ..Proposal::default()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use jiff::SignedDuration;
 use lockkeeper_core::{
     cycle::request::RequestOutcome,
     lock::{
@@ -35,6 +36,8 @@ const ROWS_PER_PAGE: usize = 200;
 const TIMELINE_ROWS: usize = 12;
 /// Each is compared with all machines.
 const MAX_ORDERS: usize = 5;
+/// How long after its end an order is shown, if a machine has not carried it out.
+const LAPSED_ORDER_SHOWN_FOR: SignedDuration = SignedDuration::from_hours(24);
 
 #[derive(Template)]
 #[template(path = "fleet.html")]
@@ -70,8 +73,10 @@ struct StandingOrder<'a> {
 
 fn standing_orders<'a>(fleet: &'a Fleet, frame: &Frame) -> Vec<StandingOrder<'a>> {
     let mut groups = BTreeMap::<_, (&FleetOrder, Vec<&str>)>::new();
+    let is_recent =
+        |order: &&FleetOrder| frame.now.duration_since(order.expires) < LAPSED_ORDER_SHOWN_FOR;
     for (group, view) in &fleet.groups {
-        if let Some(order) = view.slots.order.as_deref().filter(|order| order.expires > frame.now) {
+        if let Some(order) = view.slots.order.as_deref().filter(is_recent) {
             groups.entry(order.id).or_insert((order, Vec::new())).1.push(group);
         }
     }
@@ -88,7 +93,8 @@ fn standing_orders<'a>(fleet: &'a Fleet, frame: &Frame) -> Vec<StandingOrder<'a>
             });
         StandingOrder { order, done: done.len(), open }
     };
-    groups.into_values().rev().take(MAX_ORDERS).map(follow).collect()
+    let orders = groups.into_values().rev().take(MAX_ORDERS).map(follow);
+    orders.filter(|it| it.order.expires > frame.now || !it.open.is_empty()).collect()
 }
 
 impl<'a> FleetPage<'a> {

@@ -109,7 +109,7 @@ impl<'a> Request<'a> {
         }
         Ok(Proposal {
             title: format!("Freeze {}", self.scope),
-            explanation: "On these days, by each machine's own time zone, no update or reboot begins unless somebody orders it.",
+            explanation: "On these days, by each machine's own time zone, no update or reboot begins unless somebody orders it during the freeze. Its start cancels the orders and requests that are still waiting.",
             details: vec![format!("{from} to {to}")],
             needs_reason: true,
             notice: "The freeze is set. The machines follow within a minute.",

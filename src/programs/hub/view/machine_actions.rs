@@ -7,14 +7,14 @@ use lockkeeper_core::lock::{
 };
 use lockkeeper_fleet::{overview::FleetMachine, record::NodeUpdateStatus};
 
-use super::actions::{Proposal, Request, StoreWrite, describe_order};
+use super::actions::{Proposal, Request, StoreWrite};
 
 /// The actions that a machine's page offers, if they are possible.
 pub(super) const MACHINE_ACTIONS: [&str; 4] = ["apply", "restart", "rollback", "forget"];
-/// A machine that has not taken its order by then would surprise whoever gave it.
+/// A machine that begins later would surprise whoever gave the order.
 const ORDER_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
-/// For this long, the order for one machine is not replaced by the next, unless it has been taken.
-const TIME_TO_TAKE_ORDER: SignedDuration = SignedDuration::from_mins(3);
+const LAPSE_NOTE: &str =
+    "The order lapses if the machine has not begun within an hour, or if a freeze begins first.";
 
 impl<'a> Request<'a> {
     /// Returns the machine `node`, its report and the group that stores its orders, if it would take one.
@@ -26,14 +26,6 @@ impl<'a> Request<'a> {
         let report = machine.report()?;
         let group = report.groups.first()?;
         (machine.silent_secs.is_none() && report.takes_orders).then_some((machine, report, group))
-    }
-
-    /// Returns whether `order` is a recent order for one machine that has not taken it yet.
-    fn is_waiting_to_be_taken(&self, order: &FleetOrder) -> bool {
-        let machine = order.machine.as_ref().and_then(|only| self.fleet.machines.get(&only.node));
-        let Some(report) = machine.and_then(FleetMachine::report) else { return false };
-        self.now.duration_since(order.id) < TIME_TO_TAKE_ORDER
-            && report.order.as_ref().is_none_or(|taken| taken.order != Some(order.id))
     }
 
     pub(super) fn order_machine(&self, action: &str) -> Result<Proposal<'a>, String> {
@@ -60,31 +52,23 @@ impl<'a> Request<'a> {
                 MachineAction::Apply,
                 "Update now",
                 "Update",
-                "It installs its updates in its turn, and reboots if it has to. It waits for no window or freeze.",
+                "It installs its updates in its turn, and reboots if it has to. It waits for no window, and overrides a freeze that is in effect now.",
             ),
             ("restart", _) => (
                 MachineAction::Reboot,
                 "Reboot now",
                 "Reboot",
-                "It installs its staged updates and reboots in its turn. It waits for no window or freeze.",
+                "It installs its staged updates and reboots in its turn. It waits for no window, and overrides a freeze that is in effect now.",
             ),
             ("rollback", Some((plan, _))) => (
                 MachineAction::Rollback(plan),
                 "Roll back",
                 "Roll back",
-                "It returns to the versions before its last update, in its turn. It waits for no window or freeze.",
+                "It returns to the versions before its last update, in its turn. It waits for no window, and overrides a freeze that is in effect now.",
             ),
             _ => return Err(format!("{name} has no such update.")),
         };
-        let standing = self.fleet.groups.get(group).and_then(|view| view.slots.order.as_deref());
-        let standing = standing.filter(|order| order.expires > self.now);
-        // A group holds only one order.
-        if standing.is_some_and(|order| self.is_waiting_to_be_taken(order)) {
-            return Err(format!(
-                "A machine of group {group} has not taken its order yet. That takes a minute."
-            ));
-        }
-        let replaced = standing.filter(|order| order.machine.is_none());
+        let replaced = self.orders().filter(|(other, _)| other == group);
         let expires = self.now.checked_add(ORDER_LIFETIME).unwrap_or(self.now);
         let order = FleetOrder::for_machine(
             MachineOrder { node: node.to_owned(), action },
@@ -95,10 +79,7 @@ impl<'a> Request<'a> {
             label,
             title: format!("{verb} {name}"),
             explanation,
-            details: replaced
-                .map(|order| format!("This replaces the order to {}.", describe_order(order)))
-                .into_iter()
-                .collect(),
+            details: self.describe_replaced(replaced).chain([LAPSE_NOTE.to_owned()]).collect(),
             notice: "Ordered. The machine takes the order within a minute.",
             changes: vec![StoreWrite::Group(group.clone(), SemaphoreAdminOp::Order(order))],
             ..Proposal::default()

@@ -89,9 +89,17 @@ impl<'a> MachinePage<'a> {
             .rev()
             .map(|(group, entry)| AuditEvent::from_lock(group, entry))
             .collect();
+        let orders =
+            groups.iter().filter_map(|group| fleet.groups.get(group)?.slots.order.as_ref());
+        let withdraw = orders
+            .filter(|order| order.machine.as_ref().is_some_and(|only| only.node == id))
+            .filter_map(|order| {
+                offer(snapshot, frame, "withdraw", &[("id", &order.id.to_string())])
+            });
         let actions = MACHINE_ACTIONS
             .iter()
             .filter_map(|action| offer(snapshot, frame, action, &[("id", id)]))
+            .chain(withdraw)
             .collect();
         Ok(Some(Self {
             frame,

@@ -116,6 +116,7 @@ fn three_hundred_machines_with_one_slot_need_ten_nights_after_a_freeze() {
         to: tomorrow,
         zone: TimeZone::UTC,
         reason: String::new(),
+        set_at: None,
     };
     let nights = upcoming_window_openings(
         &MaintenanceSchedule { freezes: vec![freeze], ..nightly_schedule() },

@@ -180,7 +180,7 @@ fn a_machine_is_down_from_a_failure_that_it_cannot_roll_back_until_it_is_in_serv
     rolled_back.note_rollback(cause, &reason.as_str().into(), true, true);
     let in_phase = |phase| with_running_effect(staged_state(now(NOON, 0)), phase);
     let timeline = &mut CycleTimingHistory::default();
-    let states: [(State, bool); 4] = [
+    let states: Vec<(State, bool)> = vec![
         (in_phase(failed(update)), false),
         (in_phase(failed(rolled_back.clone())), true),
         // After a reboot by hand.

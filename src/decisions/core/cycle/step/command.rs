@@ -32,6 +32,7 @@ impl StateMachine<'_> {
             ));
         } else {
             self.state.command = Some(command);
+            self.override_current_freezes();
             self.state.hold_off = None;
             self.state.aborted_cycles = 0;
         }

@@ -144,6 +144,7 @@ impl StateMachine<'_> {
             && !gate::is_job_quarantined(&self.state, &job)
             && !gate::is_job_overtaken(&self.state, &job)
             && gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
+            && !self.end_lapsed_requests()
         {
             return self.enter_phase(Phase::Draining { job });
         }

@@ -94,6 +94,7 @@ impl StateMachine<'_> {
                 now: true,
                 refused: None,
                 automatic: true,
+                order: None,
             });
             open.was_rollback_requested = true;
         }

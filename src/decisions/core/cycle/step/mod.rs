@@ -8,6 +8,7 @@ mod cycle;
 mod dispatch;
 pub(crate) mod failure;
 mod kernel;
+mod lapse;
 mod late_failure;
 mod preparation;
 mod quarantine;
@@ -67,6 +68,10 @@ pub struct Step {
 pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let mut machine = StateMachine::new(state.clone(), policy, now);
     machine.update_reboot_deferral();
+    // A new request must not carry an older one into a freeze that has begun since the last step.
+    if !matches!(event, Event::Done { .. }) && state.phase.job_holding_slot().is_none() {
+        machine.end_lapsed_requests();
+    }
     machine.handle_event(event);
     machine.advance_without_event();
     machine.into_step()
@@ -116,8 +121,8 @@ impl<'a> StateMachine<'a> {
                 self.state.outage = self.state.outage.and_then(|outage| {
                     outage.confirm_unless_manually_locked(&view, &self.policy.node)
                 });
-                self.follow_fleet_orders(&view);
                 self.state.store.view = Some(view);
+                self.follow_fleet_orders();
                 self.state.store.at = Some(self.now.wall);
                 self.state.store.error = None;
             }
@@ -136,7 +141,7 @@ impl<'a> StateMachine<'a> {
             }
             Event::Admin(request) => self.handle_admin_request(request),
             Event::Install(request) => self.request_installation(request),
-            Event::Ordered { id, request } => self.take_own_order(id, request),
+            Event::Ordered { order, request } => self.take_own_order(order, request),
             Event::Allow(plan) => match gate::allow_refusal(&self.state) {
                 Some(why) => self.ignore_event(why),
                 None => drop(self.state.denied.remove(&plan)),
@@ -210,6 +215,7 @@ impl<'a> StateMachine<'a> {
             }
             AdminRequest::Apply => {
                 self.state.immediate_apply_since = Some(self.now.wall);
+                self.state.apply_order = None;
                 self.track_new_request();
             }
             AdminRequest::Reboot { now } => self.request_reboot(now, false, None),
@@ -250,7 +256,10 @@ impl<'a> StateMachine<'a> {
         self.plan_again_if_quarantined();
         self.review_late_failure();
         self.review_found_changes();
-        self.expire_install_request();
+        if self.state.phase.job_holding_slot().is_none() {
+            self.end_lapsed_requests();
+        }
+        self.end_refused_install_request();
         self.forget_outdated_refusal();
         self.start_update_check_if_due();
         self.reevaluate_pending_work();

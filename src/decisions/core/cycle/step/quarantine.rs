@@ -67,7 +67,8 @@ impl StateMachine<'_> {
         mut failed: FailedAttempt,
     ) {
         // An order for an urgent fix promises that its first failure stops all machines.
-        let evidence = Some(evidence).filter(|_| self.current_order().is_none());
+        let fleet_order = self.state.current_order().filter(|order| order.machine.is_none());
+        let evidence = Some(evidence).filter(|_| fleet_order.is_none());
         if failed.disturbances.is_empty() {
             self.wait_for_next_window();
         } else {

@@ -3,7 +3,10 @@
 
 use jiff::Timestamp;
 
-use super::{LATE_FAILURE_FIRST, NAMED_PACKAGES_FIRST, ONLY_REBOOT_LEFT, StateMachine};
+use super::{
+    LATE_FAILURE_FIRST, NAMED_PACKAGES_FIRST, ONLY_REBOOT_LEFT, StateMachine,
+    lapse::describe_new_freeze,
+};
 use crate::{
     cycle::{
         deferral,
@@ -13,10 +16,7 @@ use crate::{
         state::{CycleOutcome, Job, Phase, PreparationTask},
     },
     health::Evidence,
-    lock::{
-        order::{FleetOrder, is_valid_package_list},
-        semaphore::GroupViews,
-    },
+    lock::order::{FleetOrder, MachineAction, is_valid_package_list},
     packages::named::NamedPackages,
     reason::Reason,
     text,
@@ -24,12 +24,12 @@ use crate::{
 
 /// More than a machine has groups.
 const REMEMBERED_ORDERS: usize = 32;
-const NO_ORDERS: &str = "fleet.accept_orders is false";
 
 impl StateMachine<'_> {
     /// Starts to track a request that has just been accepted.
     pub(super) fn track_new_request(&mut self) {
-        let order = self.current_order().map(|order| order.id);
+        self.override_current_freezes();
+        let order = self.state.current_order().map(|order| order.id);
         self.state.tracked_request = Some(TrackedRequest { order, ..TrackedRequest::default() });
         self.state.hold_off = None;
         self.state.aborted_cycles = 0;
@@ -41,6 +41,7 @@ impl StateMachine<'_> {
         }
         let is_for_all = request.packages.is_empty();
         self.state.install_request = Some(request);
+        self.state.apply_order = None;
         self.retry_postponed_changes();
         self.track_new_request();
         if !is_for_all {
@@ -218,35 +219,58 @@ impl StateMachine<'_> {
         (!names.is_empty()).then(|| text::abbreviated_list(names.iter().map(String::as_str), 10))
     }
 
-    /// Takes the oldest new order in `views`, and drops the current one if it was withdrawn.
-    pub(super) fn follow_fleet_orders(&mut self, views: &GroupViews) {
-        let orders = || views.values().filter_map(|view| view.slots.order.as_deref());
-        if self.state.phase.job_holding_slot().is_some() || views.is_empty() {
+    /// Takes the oldest new order, which may replace the current one.
+    pub(super) fn follow_fleet_orders(&mut self) {
+        if self.state.phase.job_holding_slot().is_some() {
             return;
         }
-        if self.current_order().is_some_and(|current| !orders().any(|order| order == current)) {
-            self.end_order("the order was withdrawn");
-        }
+        self.end_lapsed_requests();
+        let views = self.state.store.view.iter().flat_map(|views| views.values());
         let is_new = |order: &&FleetOrder| {
             order.machine.is_none()
                 && order.expires > self.now.wall
                 && !self.state.seen_orders.contains(&order.id)
         };
-        let new = orders().filter(is_new).min_by_key(|order| order.id);
+        let orders = views.filter_map(|view| view.slots.order.as_deref());
+        let new = orders.filter(is_new).min_by_key(|order| order.id).cloned();
         let Some(order) = new.filter(|_| !gate::has_pending_request(&self.state)) else { return };
-        let taken = self.take_order(order);
+        let taken = self.take_order(&order);
         self.note_order(order.id, taken);
     }
 
-    pub(super) fn take_own_order(&mut self, id: Timestamp, request: Result<Box<Event>, String>) {
-        if !self.state.seen_orders.contains(&id) {
-            let allowed = self.policy.accepts_orders.then_some(()).ok_or(NO_ORDERS.to_owned());
-            let taken = allowed.and(request).and_then(|request| {
+    pub(super) fn take_own_order(
+        &mut self,
+        order: Box<FleetOrder>,
+        request: Result<Box<Event>, String>,
+    ) {
+        let id = order.id;
+        if self.state.seen_orders.contains(&id) {
+            return;
+        }
+        let taken = self.check_order(&order).and_then(|()| {
+            let taken = request.and_then(|request| {
                 self.handle_event(*request);
                 self.ignored.take().map_or(Ok(()), Err)
             });
-            self.note_order(id, taken.map_err(|why| (RequestOutcome::Refused, why)));
+            taken.map_err(|why| (RequestOutcome::Refused, why))
+        });
+        let action = order.machine.as_ref().map(|only| &only.action).filter(|_| taken.is_ok());
+        match (action, &mut self.state.request, &mut self.state.rollback) {
+            (Some(MachineAction::Apply), ..) => self.state.apply_order = Some(order),
+            (Some(MachineAction::Reboot), Some(request), _) => request.order = Some(*order),
+            (Some(MachineAction::Rollback(_)), _, Some(request)) => request.order = Some(order),
+            _ => {}
         }
+        self.note_order(id, taken);
+    }
+
+    /// An order has been waiting since it was given, also while the machine was off or busy.
+    fn check_order(&self, order: &FleetOrder) -> Result<(), (RequestOutcome, String)> {
+        if !self.policy.accepts_orders {
+            return Err((RequestOutcome::Refused, "fleet.accept_orders is false".to_owned()));
+        }
+        let freeze = self.policy.schedule.freeze_newer_than(order.id, self.now.wall);
+        freeze.map_or(Ok(()), |new| Err((RequestOutcome::Cancelled, describe_new_freeze(new))))
     }
 
     /// Remembers the order `id`, and reports under that id how its request goes, or how it has ended at once.
@@ -270,7 +294,7 @@ impl StateMachine<'_> {
         let refuse_if = |why: Option<&str>| {
             why.map_or(Ok(()), |why| Err((RequestOutcome::Refused, why.to_owned())))
         };
-        refuse_if((!self.policy.accepts_orders).then_some(NO_ORDERS))?;
+        self.check_order(order)?;
         if !order.is_reboot() {
             let request =
                 InstallRequest { packages: order.packages.clone(), order: Some(order.clone()) };
@@ -289,21 +313,6 @@ impl StateMachine<'_> {
         refuse_if(self.policy.mode.refusal("strategy is \"off\""))?;
         self.request_reboot(true, false, Some(order.clone()));
         Ok(())
-    }
-
-    pub(super) fn current_order(&self) -> Option<&FleetOrder> {
-        let to_install =
-            self.state.install_request.as_ref().and_then(|request| request.order.as_ref());
-        to_install.or_else(|| self.state.request.as_ref()?.order.as_ref())
-    }
-
-    /// Cancels the request that an order has made, unless its cycle has begun.
-    fn end_order(&mut self, reason: &str) {
-        self.end_install_request(RequestOutcome::Cancelled, reason);
-        let is_idle = self.state.phase.job_holding_slot().is_none();
-        if self.state.request.take_if(|request| is_idle && request.order.is_some()).is_some() {
-            self.note_request_outcome(RequestOutcome::Cancelled, reason);
-        }
     }
 
     pub(super) fn note_request_outcome(
@@ -377,11 +386,9 @@ impl StateMachine<'_> {
         }
     }
 
-    /// Ends an order that has expired, and a request for single packages whose plan was refused.
-    pub(super) fn expire_install_request(&mut self) {
-        if self.current_order().is_some_and(|order| order.expires <= self.now.wall) {
-            self.end_order("the order has expired");
-        } else if !self.state.named_packages().is_empty()
+    /// Ends a request for single packages whose plan was refused, and one that a late failure holds up.
+    pub(super) fn end_refused_install_request(&mut self) {
+        if !self.state.named_packages().is_empty()
             && self.state.immediate_apply_since.is_some()
             && self.state.staged.is_none()
         {
@@ -397,6 +404,9 @@ impl StateMachine<'_> {
 
     /// Ends the tracked request once nothing of it is left.
     pub(super) fn end_request_if_over(&mut self) {
+        if self.state.install_request.is_none() && self.state.immediate_apply_since.is_none() {
+            self.state.apply_order = None;
+        }
         if self.state.phase.job_holding_slot().is_some() || gate::has_pending_request(&self.state) {
             return;
         }
