@@ -217,7 +217,9 @@ fn the_digest_and_the_report_cover_every_cycle() {
         .chain(earlier.map(|(phases, ended, hours)| record_cycle(phases, ended, hours).unwrap()));
     let log = serde_json::to_string(&PublishedLog::new(entries.collect(), wall(0))).unwrap();
     let (id, mut fleet, until) = (DocumentId::of(&log), Fleet::default(), wall(NOON + 9 * HOUR));
-    add_machine(&mut fleet, "=a", |report| report.documents.log = Some(id));
+    add_machine(&mut fleet, "=a", |report| {
+        (report.documents.log, report.old_code) = (Some(id), Some([].into()));
+    });
 
     let mut cycles = DigestCycles::new(&fleet, wall(NOON), until);
     assert_eq!(cycles.logs_to_read(), [id]);
