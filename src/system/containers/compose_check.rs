@@ -17,7 +17,8 @@ use lockkeeper_workloads::{
             find_difference_in_hashes,
         },
         compose_model::{
-            RoleFacts, ServicesByProfile, digest_model, find_side_effect, read_services,
+            RoleFacts, ServicesByProfile, digest_model, find_side_effect, read_profiles,
+            read_services,
         },
     },
 };
@@ -192,11 +193,13 @@ impl<'a> Checker<'a> {
     ) -> Result<(ProjectCheck, Value), ComposeError> {
         let caller = ComposeCaller { uid: caller.uid.or(Some(0)), ..caller.clone() };
         let project = ComposeProject { caller: caller.clone(), ..self.bare.clone() };
+        let is_compose_1 = is_compose_1(&self.version);
         let (profiles, used_profiles) = match known {
+            // It lists all services, whatever the profiles.
+            _ if is_compose_1 => Default::default(),
             Some(known) => (known.profiles.clone(), known.used_profiles.clone()),
             None => self.list_profiles(&project).await?,
         };
-        let is_compose_1 = is_compose_1(&self.version);
         let text = if let Some(copy) = &caller.copy {
             fs::read_to_string(copy).map_err(ComposeError::Copy)?
         } else {
@@ -210,6 +213,7 @@ impl<'a> Checker<'a> {
             return Err(ComposeError::Refused(why));
         }
         let services = read_services(&model);
+        let profiles = if is_compose_1 { read_profiles(&model) } else { profiles };
         let Self { containers, stopped_by_hand, last, .. } = self;
         let facts =
             RoleFacts { containers, stopped_by_hand, profiles: &profiles, last: &last.services };
@@ -262,7 +266,6 @@ impl<'a> Checker<'a> {
                 .flat_map(|container| &container.compose)
                 .any(|labels| labels.service == *name)
         };
-        // Compose before 1.28 has no profiles.
         for profile in list(&["config", "--profiles"]).await.unwrap_or_default() {
             let (name, services) =
                 match list(&["--profile", &profile, "config", "--services"]).await {

@@ -5,8 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockkeeper_workloads::{
     container::Container,
     container_images::{
-        approval::{Attachments, find_unconfirmed, format_variables, reduce_model, show_model},
+        approval::{
+            Attachments, find_unconfirmed, format_variables, reduce_model,
+            remove_default_protocols, show_model,
+        },
         compose::{ComposeCaller, ComposeProject, ProjectCheck},
+        groups::MIXED_SOURCES,
     },
 };
 use serde_json::{Value, json};
@@ -22,6 +26,13 @@ impl Compose<'_> {
     pub async fn review_project(&self, containers: &[Container]) -> Result<Review, ComposeError> {
         let none = ProjectCheck::default();
         let mut checker = Checker::new(self, containers, &none).await?;
+        let started = containers.iter().filter(|container| container.is_started());
+        if started
+            .flat_map(|one| &one.compose_origin)
+            .any(|origin| origin.source != checker.bare.source)
+        {
+            return Err(ComposeError::Refused(MIXED_SOURCES.to_owned()));
+        }
         checker.files.digest = checker.digest_files().await?;
         let mut reviews = Vec::new();
         for caller in checker.possible_callers().iter().filter(|caller| caller.uid == Some(0)) {
@@ -48,12 +59,20 @@ impl Checker<'_> {
         let secrets =
             reduce_model(&mut model, &first.services, &attached).map_err(ComposeError::Refused)?;
         let variables = format_variables(&model, &self.read_variables(caller, &secrets).await?);
-        let copy = ModelCopy { model, variables };
-        let draft = approvals.write_draft(name, &copy).map_err(ComposeError::Copy)?;
-        let caller = ComposeCaller { copy: Some(draft), ..caller.clone() };
-        let (check, _) = self.read_model(&caller, Some(&first)).await?;
+        let mut copy = ModelCopy { model, variables };
+        let (check, difference) = loop {
+            let draft = approvals.write_draft(name, &copy).map_err(ComposeError::Copy)?;
+            let caller = ComposeCaller { copy: Some(draft), ..caller.clone() };
+            let (check, _) = self.read_model(&caller, Some(&first)).await?;
+            let difference = self.find_difference(&check, false).await?;
+            if !(difference.is_some()
+                && check.is_compose_1
+                && remove_default_protocols(&mut copy.model))
+            {
+                break (check, difference);
+            }
+        };
 
-        let difference = self.find_difference(&check, false).await?;
         let mut unconfirmed = find_unconfirmed((name, &copy.model), &check.services, &attached);
         let project = ComposeProject::new(self.containers, &check);
         if difference.is_none() && self.may_hide_a_difference(&project, &check).await? {

@@ -1,4 +1,4 @@
-"""One Debian 13 machine with Docker and a registry, for cases that update its containers."""
+"""One machine, by default Debian 13, with Docker and a registry, for cases that update its containers."""
 
 from __future__ import annotations
 
@@ -23,10 +23,11 @@ EXPANDING_YAML = "x-0: &a0 [text]\n" + "".join(f"x-{n}: &a{n} [{', '.join([f'*a{
 class Host(Cases):
     """A machine with Docker and its own registry. Each case begins without containers."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, suite: str = "trixie") -> None:
         self.lab = lab
-        [self.node] = lab.boot(["server"], members=0, with_workloads=False, engines=True, suite="trixie")
-        workloads.configure_podman(self.node)
+        [self.node] = lab.boot(["server"], members=0, with_workloads=False, engines=True, suite=suite)
+        if suite == "trixie":
+            workloads.configure_podman(self.node)
         # Asking an idle Podman takes longer than all else.
         self.node.script("systemctl mask --now podman.socket >&2")
         self.registry = Registry(lab.dir, self.node)

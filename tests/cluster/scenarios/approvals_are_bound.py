@@ -25,6 +25,7 @@ def scenario(lab: Lab) -> None:
         added_job_is_shown_and_not_run,
         swapped_secret_is_shown,
         revived_service_is_shown,
+        added_override_is_named,
         matching_project_needs_no_question,
         approval_without_a_model_runs_no_job,
         expanding_file_is_refused,
@@ -102,6 +103,15 @@ def revived_service_is_shown(host: Host) -> None:
     as_guest(host, folder, "sed -i 's/web: {/&depends_on: {debug: {condition: service_completed_successfully}}, /' compose.yml")
     shown = allow(host, folder)
     assert shown.returncode == 1 and "these: services.debug" in shown.stderr, shown
+
+
+def added_override_is_named(host: Host) -> None:
+    folder = start(host, "farm", f"}}\n  db: {{image: {host.registry.address}/farm:1")
+    as_guest(host, folder, "echo 'services: {web: {environment: [A=1]}}' > compose.override.yml")
+    host.node.script(f"cd {folder}; docker compose up --detach >&2")
+    assert "--force-recreate" in allow(host, folder).stderr
+    host.node.script(f"cd {folder}; docker compose up --detach --force-recreate >&2")
+    assert "services.web.environment.A" in allow(host, folder).stderr
 
 
 def matching_project_needs_no_question(host: Host, name: str = "blog") -> None:

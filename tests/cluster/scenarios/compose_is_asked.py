@@ -157,7 +157,7 @@ def root_approves_the_files_of_others(host: Host) -> None:
     node.script(f"sed -i 's/env_file/privileged: true, env_file/' {folder}/compose.yml")
     publish(host, 4, "site")
     assert "its files have changed since they were approved" in host.apply(1)
-    assert "docker compose up -d" in node.rebootctl("allow", folder, check=False).stderr
+    assert "`up -d`" in node.rebootctl("allow", folder, check=False).stderr
     assert not inspect(node)["site-web-1"]["HostConfig"]["Privileged"]
 
 

@@ -81,6 +81,20 @@ pub fn reduce_model(
     Ok(variables)
 }
 
+/// Removes the `/tcp` that Compose 1 prints after some ports, although it hashes them as they were written.
+/// Returns whether there was any.
+pub fn remove_default_protocols(model: &mut Value) -> bool {
+    let mut has_changed = false;
+    for service in model["services"].as_object_mut().into_iter().flat_map(|all| all.values_mut()) {
+        for port in service.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(bare) = port.as_str().and_then(|text| text.strip_suffix("/tcp")) {
+                (*port, has_changed) = (bare.into(), true);
+            }
+        }
+    }
+    has_changed
+}
+
 /// Returns the file of variables for a reduced `model`. `values` has those of its secrets, as Compose prints them.
 #[must_use]
 pub fn format_variables(model: &Value, values: &Value) -> String {

@@ -65,6 +65,19 @@ pub(super) fn entries(mapping: &Value) -> impl Iterator<Item = (&String, &Value)
     mapping.as_object().into_iter().flatten()
 }
 
+/// Sorts the services of a `model` that has those of all profiles, as Compose 1 prints it.
+#[must_use]
+pub fn read_profiles(model: &Value) -> ServicesByProfile {
+    let mut all = ServicesByProfile::new();
+    for (name, service) in entries(&model["services"]) {
+        let own = service["profiles"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        for profile in own.chain(service["profiles"][0].is_null().then_some("")) {
+            all.entry(profile.to_owned()).or_default().insert(name.clone());
+        }
+    }
+    all
+}
+
 /// Returns why Compose cannot be asked about `model`: even its dry run would start a provider or fetch an AI model.
 /// An update without them would drop the variables that they set.
 #[must_use]

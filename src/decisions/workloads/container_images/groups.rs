@@ -15,6 +15,9 @@ use crate::{
     restore_policy::RestoreMode,
 };
 
+/// Why a project has no single set of files.
+pub const MIXED_SOURCES: &str = "its containers were created from different Compose files: run `docker compose up -d --force-recreate`";
+
 /// Containers that get their new images together, and return to the old ones together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerGroup {
@@ -230,12 +233,7 @@ impl ContainerGroup {
                 format!("{unit} runs its Compose project in the foreground: use `up --detach`");
             return Some(Obstacle { follows_tags: true, ..Obstacle::new(why) });
         }
-        sources.any(|other| other != source).then(|| {
-            Obstacle::new(
-                "its containers were created from different Compose files: run `docker compose \
-                 up -d --force-recreate`",
-            )
-        })
+        sources.any(|other| other != source).then(|| Obstacle::new(MIXED_SOURCES))
     }
 
     fn find_obstacle_in_container(

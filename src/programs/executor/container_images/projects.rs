@@ -131,14 +131,17 @@ pub async fn approve_projects(
         reviews.push(compose.review_project(containers).await?);
     }
     if reviews.is_empty() {
-        return Err(format!("no running Compose project was started in {directory}").into());
+        return Err(format!(
+            "no running Compose project was started in {directory}: name the directory of one"
+        )
+        .into());
     }
     let shown = reviews.iter().map(|review| review.shown.as_str()).collect();
     let digest = digest_model(&reviews.iter().map(|review| review.copy.model.clone()).collect());
     let outcome = if let Some(why) = reviews.iter().find_map(|review| review.difference.as_ref()) {
         ApprovalOutcome::Refused(format!(
-            "the containers differ from this ({why}): if you trust it, run `docker compose up -d`, with all \
-             variables in .env"
+            "the containers differ from this ({why}): read its files, and if you trust them, repeat the \
+             `up -d` that started it, with all variables in a file"
         ))
     } else if confirmed.is_some_and(|confirmed| confirmed != digest) {
         ApprovalOutcome::Refused(
