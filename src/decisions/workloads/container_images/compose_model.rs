@@ -87,11 +87,13 @@ pub fn find_side_effect(model: &Value) -> Option<String> {
         let provider = entries(&service["depends_on"]).map(|(need, _)| need).find(is_provider);
         let what = match provider {
             Some(provider) => format!("the provider {provider}"),
-            None => entries(&service["models"]).next().map(|(key, _)| format!("the model {key}"))?,
+            None => {
+                entries(&service["models"]).next().map(|(key, _)| format!("the model {key}"))?
+            }
         };
         Some(format!(
-            "its service {name} needs {what}, which Compose starts even in a dry run: update the project by hand, \
-             and label its services lockkeeper.update=false"
+            "its service {name} needs {what}, which Compose starts even in a dry run: \
+             update the project by hand, and label its services lockkeeper.update=false"
         ))
     })
 }
