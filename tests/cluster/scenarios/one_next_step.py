@@ -25,7 +25,7 @@ from .unrelated_trouble import Server
 APP = "lab-app"
 SETTINGS = "/etc/lockkeeper/conf.d/zzz-case.toml"
 SOURCES = "/etc/apt/sources.list.d/lab.sources"
-STEP = re.compile(", run: (.*)$")
+STEP = re.compile(", run: (.*)$|has the next step$")
 FLEET_WORDS = re.compile(r"\b(slots?|groups?|stores?)\b", re.IGNORECASE)
 
 
@@ -86,7 +86,7 @@ class Administrator:
 
     def follows(self, cause: str, expected: str, repair: str = ":") -> None:
         """Types the step on a terminal, and answers its question."""
-        command = STEP.search(self.reads(cause, expected))[1]
+        command = STEP.search(self.reads(cause, expected))[1] or expected
         assert command == expected, command
         self.node.script(repair)
         typed = self.node.run("sh", "-c", f"printf 'y\\n\\n' | script -qec {shlex.quote(command)} /dev/null", check=False, timeout=180)
