@@ -94,6 +94,8 @@ def unknown_key(lab: Lab, node: Node) -> None:
 
 def emptied_tmp(_lab: Lab, node: Node) -> None:
     """That deletes the private /tmp of each running service. The stories that follow reload and stage."""
+    # An executor from before the last reload would exit for that reason instead.
+    node.script("rebootctl check; systemctl stop lockkeeper-executor.service")
     node.script("rebootctl check; rm -rf /tmp/* /var/tmp/*")
     until("the executor has noticed", lambda: "/tmp was deleted" in node.journal("-u", "lockkeeper-executor.service"), 20, 0.5)
 
