@@ -18,6 +18,7 @@ use lockkeeper_fleet::{
     messages::outbox::{Destination, NotificationOutbox, NotifyTransport},
     metrics::render_fleet_metrics,
     overview::{Fleet, FleetMachine},
+    problems::AFTER_REPAIR,
     problems::Severity,
     record::HolderActivity,
 };
@@ -136,9 +137,11 @@ fn check_machine(
     let Some(first) = first else { return Ok(()) };
     let login = login_message(&incidents, Some(own), now, &jiff::tz::TimeZone::UTC);
     let step = first.step.to_string();
-    // A long step leaves no room for what is wrong.
+    // A long step leaves no room for what is wrong, and a shortened reason does not say what to repair.
+    let is_elsewhere = step.len() > 118
+        || (step.contains(AFTER_REPAIR) && login.contains("`rebootctl status` has"));
     let is_told = login.starts_with(&format!("lockkeeper: {:.15}", first.headline))
-        && login.contains(if step.len() > 118 { "`rebootctl status`" } else { &step });
+        && login.contains(if is_elsewhere { "`rebootctl status`" } else { &step });
     require(is_told || first.is_dormant(), "the login message disagrees", (&login, first))?;
     let mut findings = Vec::new();
     add_incident_findings(&mut findings, &incidents, Some(id));
