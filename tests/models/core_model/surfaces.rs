@@ -18,8 +18,7 @@ use lockkeeper_fleet::{
     messages::outbox::{Destination, NotificationOutbox, NotifyTransport},
     metrics::render_fleet_metrics,
     overview::{Fleet, FleetMachine},
-    problems::AFTER_REPAIR,
-    problems::Severity,
+    problems::{AFTER_REPAIR, Severity},
     record::HolderActivity,
 };
 use lockkeeper_rebootctl::{brief::login_message, own_machine::OwnMachine};
