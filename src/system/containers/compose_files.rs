@@ -16,7 +16,6 @@ use lockkeeper_host::{
     trust::{UntrustedFileError, resolve_path_of_trusted_users},
 };
 use lockkeeper_workloads::container::ComposeSource;
-
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
@@ -211,7 +210,8 @@ mod tests {
             fs::write(&path, format!("{text}# changed\n")).unwrap();
             assert_eq!(read().digest != before, is_read, "{name}");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o646)).unwrap();
-            assert_eq!(read().doubt.and(read().reader).is_some(), is_read, "{name}");
+            assert_eq!(read().doubt.is_some(), is_read, "{name}");
+            assert_eq!(read().reader.is_some(), is_read, "{name}");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         }
     }
