@@ -1,7 +1,6 @@
 //! Formats `status --brief`, the login message. Performs no I/O.
 
 use jiff::{Timestamp, tz::TimeZone};
-
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     text::{counted_with_verb, localize_timestamps, sanitize_to_one_line, truncate_with_ellipsis},

@@ -141,11 +141,12 @@ impl Compose<'_> {
         };
         up("--detach", &project.started).await?;
         if !project.stopped.is_empty() {
-            let mut services = project.stopped.clone();
             // Older versions recreate a service, and leave it stopped, if its dependencies differ from the last `up`.
-            if !project.omits_dependencies {
-                services.extend(project.started.clone());
-            }
+            let services = if project.omits_dependencies {
+                project.stopped.clone()
+            } else {
+                project.all_services()
+            };
             up("--no-start", &services).await?;
         }
         Ok(())

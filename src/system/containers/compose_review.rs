@@ -34,23 +34,27 @@ impl Compose<'_> {
             return Err(ComposeError::Refused(MIXED_SOURCES.to_owned()));
         }
         checker.files.digest = checker.digest_files().await?;
-        let mut reviews = Vec::new();
-        for caller in checker.possible_callers().iter().filter(|caller| caller.uid == Some(0)) {
-            let review = checker.review(caller).await;
-            let is_match = review.as_ref().is_ok_and(|review| review.difference.is_none());
-            reviews.insert(if is_match { 0 } else { reviews.len() }, review);
-            if is_match {
-                break;
-            }
-        }
+        let review = checker.review_as_likeliest_caller().await;
         if checker.digest_files().await? != checker.files.digest {
             return Err(ComposeError::Refused("its files are being changed; try again".to_owned()));
         }
-        reviews.swap_remove(0)
+        review
     }
 }
 
 impl Checker<'_> {
+    /// Returns the first review that matches the containers, or else that for root with its own home.
+    async fn review_as_likeliest_caller(&self) -> Result<Review, ComposeError> {
+        let mut first = None;
+        for caller in self.possible_callers().iter().filter(|caller| caller.uid == Some(0)) {
+            match self.review(caller).await {
+                Ok(review) if review.difference.is_none() => return Ok(review),
+                other => first = first.or(Some(other)),
+            }
+        }
+        first.unwrap_or(Err(ComposeError::NotInstalled))
+    }
+
     async fn review(&self, caller: &ComposeCaller) -> Result<Review, ComposeError> {
         let (ComposeProject { name, source, .. }, approvals) =
             (&self.bare, &self.compose.approvals);

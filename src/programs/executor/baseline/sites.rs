@@ -85,11 +85,7 @@ fn read_files(root: &Path, path: &str) -> Vec<String> {
     files.sort();
     files
         .iter()
-        .filter_map(|file| {
-            Some(
-                String::from_utf8_lossy(&read_regular_file(file, MAX_FILE_MEGABYTES).ok()?)
-                    .into_owned(),
-            )
-        })
+        .filter_map(|file| read_regular_file(file, MAX_FILE_MEGABYTES).ok())
+        .map(|content| String::from_utf8_lossy(&content).into_owned())
         .collect()
 }
