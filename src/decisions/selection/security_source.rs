@@ -108,7 +108,7 @@ impl PackageSelectionRules {
 
         let is_complete =
             |index: &ArchiveIndex| !MINOR_COMPONENTS.contains(&&*index.identity().component);
-        // An archive whose time is over may still be signed anew.
+        // A mirror may keep signing an archive whose support has ended.
         let name = match column {
             "eol-legacy" if has_ended("eol-esm").is_some() => "-infra-legacy-",
             "eol-legacy" | "eol-esm" if has_ended("eol").is_some() => "-infra-",

@@ -61,7 +61,7 @@ impl ModelCopy {
     }
 }
 
-/// What root is asked to approve.
+/// A project's model, prepared for root's approval.
 #[derive(Debug)]
 pub struct Review {
     pub name: String,

@@ -1,4 +1,4 @@
-//! Who reads a file that another user can change, and how much of it.
+//! Chooses the account that reads a file which another user can change, and limits its size.
 
 use lockkeeper_host::{accounts::LocalAccounts, trust::UntrustedFileError};
 

@@ -60,7 +60,7 @@ fn describe_users(users: &BTreeSet<&str>) -> String {
     }
 }
 
-/// What ends old code.
+/// The action that stops old code from running.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OldCodeEnd {

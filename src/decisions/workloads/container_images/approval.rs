@@ -24,7 +24,7 @@ pub type Attachments = BTreeMap<String, BTreeSet<String>>;
 /// The executor's answer to `rebootctl allow DIRECTORY`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ApprovalAnswer {
-    /// What would run, or what has changed.
+    /// The model, or its changes since the last approval.
     pub shown: String,
     pub outcome: ApprovalOutcome,
 }
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_hash_of_a_service_lacks_is_compared_with_its_container() {
+    fn volumes_networks_secrets_and_jobs_need_a_container_that_confirms_them() {
         for (pointer, value, expected) in [
             ("/x-common", json!(1), ""),
             ("/services/unused/image", json!("other"), ""),
