@@ -155,10 +155,11 @@ def etcd(node: Node) -> None:
         status = node.status()
         return not status["config_problem"] and not status["locks"][0]["error"]
 
-    node.write("/etc/hosts", f"127.0.0.1 localhost {node.name}\n{node.address} etcd-1.example.com\n")
-    others = ",https://etcd-2.example.com:2379,https://etcd-3.example.com:2379"
-    page = Page(node, "docs/etcd.md", {others: "", "unlock ID": f"unlock {node.id}"})
-    for section in ("Certificates", "TLS, with the CA only", "Mutual TLS", "Users"):
+    node.write("/etc/hosts", f"127.0.0.1 localhost {node.name}\n{node.address} web-1.example.com\n")
+    others = {f",{scheme}://web-2.example.com:2379,{scheme}://web-3.example.com:2379": "" for scheme in ("http", "https")}
+    member = node.script("etcdctl member list").partition(",")[0]
+    page = Page(node, "docs/etcd.md", {**others, "unlock ID": f"unlock {node.id}", "update ID": f"update {member}"})
+    for section in ("Joining", "Certificates", "TLS, with the CA only", "Mutual TLS", "TLS between the members", "Compaction", "Users"):
         page.follow(section)
         until(f"the agent reaches etcd after {section!r}", reached, 20, seen=node.explain)
     node.rebootctl("lock", "--reason", "a new disk")

@@ -1,12 +1,14 @@
 """On fresh Debian 13: with two commands on each, three machines become a fleet
-with TLS, tokens and a page, and update themselves one at a time. Then they move their lock to an etcd on themselves.
+with TLS, tokens and a page, and update themselves one at a time. Then they move their lock to an etcd on themselves,
+and secure that by hand.
 
 Only the times are not the document's: a drop-in makes them short, and takes packages from the lab's archive.
 """
 
 import re
 
-from lab import manual, workloads
+from lab import etcd, manual, workloads
+from lab.blocks import Block
 from lab.fleet import Lab, each, on
 from lab.node import Node
 from lab.repo import Kind
@@ -75,14 +77,40 @@ def with_hub(lab: Lab, nodes: list[Node]) -> None:
 
 
 def with_etcd(lab: Lab, nodes: list[Node]) -> None:
-    install, join, look = manual.section("docs/etcd-fleet.md", "Three machines with etcd")
-    each(nodes, lambda node: manual.follow(node, [install]))
-    until("all members run", lambda: all(node.enter("systemctl", "is-active", "etcd", check=False).returncode == 0 for node in nodes), 60)
-    each(nodes, lambda node: manual.follow(node, [join]))
+    for node in nodes:
+        node.script("systemctl stop etcd; rm -r /var/lib/etcd/default")
+        etcd.member(node, nodes)
+    each(nodes, lambda node: node.script("systemctl daemon-reload; systemctl start etcd"))
+    each(nodes, lambda node: manual.Page(node, "docs/etcd.md").follow("Joining"))
     assert all(node.status()["strategy"] == "etcd-lock" for node in nodes)
     until("each hears of the others", lambda: nodes[0].rebootctl("nodes", check=False).stdout.count("in-service") == 3, 60)
-    [said] = manual.follow(nodes[0], [look])
-    lab.say(f"three machines with etcd:\n{said.strip()}")
+    secure_by_hand(nodes)
+    lab.say(f"three machines with etcd:\n{nodes[0].rebootctl('doctor').stdout.strip()}")
+
+
+def secure_by_hand(nodes: list[Node]) -> None:
+    """Takes the running cluster through the TLS of docs/etcd.md. A restart of etcd returns only if the member has a quorum."""
+
+    def type_on(node: Node, step: Block) -> None:
+        own = {f"{before}web-1": f"{before}{node.name}" for before in ("name=", "--cert ", "--key ")}
+        manual.follow(node, [step], own)
+
+    workstation = manual.Page(nodes[0], "docs/etcd.md")
+    workstation.follow("Certificates")
+    for node in nodes[1:]:
+        for file in nodes[0].path("/root/etcd-ca").iterdir():
+            if file.name == "etcd-ca.pem" or file.name.startswith(node.name):
+                node.write(f"/root/{file.name}", file.read_bytes(), 0o600)
+    prepare, announce, switch = manual.section("docs/etcd.md", "TLS between the members")
+    for step in (*manual.section("docs/etcd.md", "TLS, with the CA only"), *manual.section("docs/etcd.md", "Mutual TLS"), prepare):
+        for node in nodes:
+            type_on(node, step)
+    for node in nodes:
+        member = f"$(etcdctl member list | grep ', {node.name},' | cut -d , -f 1)"
+        manual.follow(nodes[0], [announce], {"update ID": f"update {member}", "web-1.example.com:2380": f"{node.name}.example.com:2380"})
+        type_on(node, switch)
+    listed = nodes[0].script("bash -c '. /root/.shell-etcd; cd $PWD; etcdctl member list; etcdctl endpoint health --cluster'")
+    assert "http://" not in listed, listed
 
 
 def one_at_a_time(lab: Lab, nodes: list[Node], version: str) -> None:
