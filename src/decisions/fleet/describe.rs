@@ -184,6 +184,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         recovery: Recovery::from_state(state, policy),
         order: gate::request_status(state, policy)
             .filter(|request| request.order.is_some())
+            .or_else(|| state.earlier_order.as_deref().cloned())
             .map(|request| RequestStatus { reason: request.reason.truncated(300), ..request }),
         old_code: gate::packages_with_old_code(state)
             .filter(|found| found.len() <= MAX_OLD_CODE_PACKAGES)

@@ -102,6 +102,17 @@ impl MonthlyWeekday {
 }
 
 impl MaintenanceFreeze {
+    /// Returns the first and the last date.
+    #[must_use]
+    pub const fn dates(&self) -> (Date, Date) {
+        (self.from, self.to)
+    }
+
+    #[must_use]
+    pub fn start(&self) -> Timestamp {
+        self.frozen_period().opens
+    }
+
     /// Returns the period from the first instant of `from` to the last instant of `to`, which may
     /// be empty.
     pub(crate) fn frozen_period(&self) -> WindowOccurrence {

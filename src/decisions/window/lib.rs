@@ -157,17 +157,6 @@ impl MaintenanceSchedule {
         })
     }
 
-    /// Returns a freeze that is in effect at `now`, and has begun or was set after `since`.
-    #[must_use]
-    pub fn freeze_newer_than(
-        &self,
-        since: Timestamp,
-        now: Timestamp,
-    ) -> Option<&MaintenanceFreeze> {
-        self.freezes_at(now)
-            .find(|freeze| freeze.frozen_period().opens > since || freeze.set_at > Some(since))
-    }
-
     /// Returns when a node at `position` in the staggered order may start within `span`, or `None`
     /// if the span is shorter than `min_remaining`.
     #[must_use]

@@ -84,6 +84,7 @@ class Site:
 
 def scenario(lab: Lab) -> None:
     cases = [order_is_withdrawn, order_lapses, freeze_ends_an_order, freeze_ends_a_command, freeze_ends_an_update]
+    cases += [own_freeze_ends_an_unfetched_order, local_request_replaces_an_order]
     with closing(Browser(lab.net, lab.dir / "browser")) as browser:
         site = Site(lab, browser)
         run_cases(lab, cases, lambda case: case(site), site.clean_up)
@@ -146,3 +147,29 @@ def freeze_ends_an_update(site: Site) -> None:
     assert on(site.node, "1.0", PACKAGES) and "a freeze has begun" in site.node.rebootctl("explain").stdout
     site.node.run("rebootctl", "apply", "--wait")
     assert on(site.node, "2.0", PACKAGES)
+
+
+def own_freeze_ends_an_unfetched_order(site: Site) -> None:
+    today, path = datetime.now(UTC).date(), "/etc/lockkeeper/conf.d/90-freeze.toml"
+    with site.ends_without_reboot("stocktaking"):
+        site.await_text(site.machine_page, "Reboot now…")
+        site.browser.press("Reboot now")
+        site.node.run("systemctl", "stop", "lockkeeperd")
+        site.browser.click("main button")
+        site.node.write(path, f'[[freeze]]\nfrom = "{today - timedelta(1)}"\nto = "{today + timedelta(1)}"\nreason = "stocktaking"\n')
+        try:
+            site.node.run("systemctl", "start", "lockkeeperd")
+            until("explain says why", lambda: "a freeze has begun" in site.node.rebootctl("explain").stdout, 90, 1, site.node.explain)
+        finally:
+            site.node.script(f"rm {path}; systemctl reload lockkeeperd")
+
+
+def local_request_replaces_an_order(site: Site) -> None:
+    with site.slot_taken():
+        site.press("Reboot now")
+        site.await_queue()
+        site.node.rebootctl("reboot", "--now")
+        for view in ("", site.machine_page):
+            site.await_text(view, "a request on the machine has replaced the order")
+            assert not re.search("Withdraw|It lapses", site.browser.texts("main")[0]), site.browser.texts("main")
+        site.node.rebootctl("cancel")

@@ -492,15 +492,15 @@ impl Agent {
         self.state.phase.name() == goal
     }
 
-    /// Returns what the page or `rebootctl explain` says about a request that has ended before its cycle.
+    /// Returns what `rebootctl explain`, and for an order the page, say about a request that has ended before its cycle.
     fn lapse_reason(&self) -> String {
         let status = request_status(&self.state, &self.policy).unwrap_or_default();
-        if status.order.is_some() {
-            assert_eq!(status.outcome, Some(RequestOutcome::Cancelled));
-            return status.reason.into();
-        }
         let explanation = explain_agent_state(&self.state, &self.policy, now(self.time, 1000));
-        explanation.find(VerdictCode::CalledOff).unwrap().text.to_string()
+        let why = explanation.find(VerdictCode::CalledOff).unwrap().text.to_string();
+        if status.order.is_some() {
+            assert_eq!(status.describe().unwrap().to_string(), format!("cancelled: {why}"));
+        }
+        why
     }
 }
 
@@ -509,10 +509,11 @@ fn a_waiting_request_ends_with_a_new_freeze_and_with_its_order() {
     type Act = fn(&mut Agent);
     let add_freeze: Act = |agent| agent.policy.schedule.freezes.push(freeze(0));
     // The days of the known freezes, what happens during the wait, and why that ends a request or only an order.
-    let rows: [(&[i64], Act, Option<&str>, bool); 7] = [
+    let rows: [(&[i64], Act, Option<&str>, bool); 8] = [
         (&[], |_| (), None, false),
         (&[0, 1], |_| (), None, false),
         (&[], add_freeze, Some("a sale"), false),
+        (&[0], add_freeze, Some("a sale"), false),
         (&[1], |agent| agent.time += 86_400, Some("a sale"), false),
         (&[0, 1], |agent| agent.time += 86_400, Some("a sale"), false),
         (&[], |agent| agent.time += 60, Some("the order has lapsed: "), true),
@@ -538,11 +539,15 @@ fn a_waiting_request_ends_with_a_new_freeze_and_with_its_order() {
 #[test]
 fn an_order_that_is_taken_late_breaks_no_freeze_that_is_newer() {
     for request in urgent_requests().iter().filter(|events| matches!(events[0], Event::Store(_))) {
-        for (set_at, begins) in [(NOON - 1, true), (NOON + 1, false)] {
-            let mut agent = Agent::with_pending_work();
-            agent.policy.schedule.freezes =
-                vec![MaintenanceFreeze { set_at: Some(wall(set_at)), ..freeze(0) }];
-            agent.time += 2;
+        for (at, is_own) in
+            [(NOON - 1, false), (NOON - 1, true), (NOON + 1, false), (NOON + 1, true)]
+        {
+            let (mut agent, begins) = (Agent::with_pending_work(), at < NOON);
+            let set_at = (!is_own).then(|| wall(at));
+            agent.policy.schedule.freezes = vec![MaintenanceFreeze { set_at, ..freeze(0) }];
+            agent.time = at;
+            agent.handle(store_with(None));
+            agent.time = NOON + 2;
             agent.request(request);
             assert_eq!(agent.reaches("draining"), begins, "{request:?}");
             assert!(begins || agent.lapse_reason().contains("a sale"));

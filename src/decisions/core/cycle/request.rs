@@ -43,7 +43,7 @@ pub struct TrackedRequest {
     pub unconfigured: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedPackages>,
-    /// Why the agent has ended a request that came from no order.
+    /// Why the agent has ended the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lapse: Option<Box<Verdict>>,
 }
@@ -69,7 +69,7 @@ pub enum RequestOutcome {
 }
 
 /// The status of the latest request, for `rebootctl wait` and the fleet.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestStatus {
     /// `None` while the request is pending.
     pub outcome: Option<RequestOutcome>,
@@ -111,6 +111,7 @@ impl RequestStatus {
                 return Some(self.reason.clone());
             }
             Refused | Cancelled | Aborted if self.changed => "installed, but not finished",
+            Cancelled if !self.reason.is_empty() => "cancelled",
             outcome => outcome.describe(),
         };
         let colon = if self.reason.is_empty() { "" } else { ": " };

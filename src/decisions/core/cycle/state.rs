@@ -13,7 +13,7 @@ use super::{
     identity::MachineIdentity,
     pending_changes::PendingChanges,
     quarantine::QuarantineMemory,
-    request::{InstallRequest, TrackedRequest},
+    request::{InstallRequest, RequestStatus, TrackedRequest},
     rollback::RollbackRequest,
     service::OpenLateFailure,
     startup_wait::WorkloadStartupWait,
@@ -116,8 +116,14 @@ pub struct State {
     /// The first and last dates of the freezes that were in effect at the latest request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overridden_freezes: Vec<(Date, Date)>,
+    /// The dates of the freezes in the machine's own files, and when the agent first saw each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_freezes: Vec<((Date, Date), Timestamp)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tracked_request: Option<TrackedRequest>,
+    /// How the latest order has ended, once a request on the machine has taken its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_order: Option<Box<RequestStatus>>,
     /// The ids of the fleet's latest orders that this machine has answered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen_orders: Vec<Timestamp>,
@@ -404,6 +410,8 @@ impl State {
             install_request: None,
             apply_order: None,
             overridden_freezes: Vec::new(),
+            own_freezes: Vec::new(),
+            earlier_order: None,
             tracked_request: None,
             seen_orders: Vec::new(),
             command: None,

@@ -1,6 +1,8 @@
 //! Ends the requests that must no longer begin: an order that has expired or was withdrawn, and any
 //! request that ignores the schedule once a new freeze has begun.
 
+use jiff::Timestamp;
+
 use super::{BLOCKER_REPROBE_DELAY, StateMachine};
 use crate::{
     cycle::{
@@ -23,7 +25,41 @@ impl StateMachine<'_> {
     /// Notes the freezes that a new request overrides, because it is made during them.
     pub(super) fn override_current_freezes(&mut self) {
         let current = self.policy.schedule.freezes_at(self.now.wall);
-        self.state.overridden_freezes = current.map(|freeze| (freeze.from, freeze.to)).collect();
+        self.state.overridden_freezes = current.map(MaintenanceFreeze::dates).collect();
+    }
+
+    /// Notes when each of the machine's own freezes has appeared. Those of the fleet carry that time.
+    pub(super) fn note_own_freezes(&mut self) {
+        let mut known = std::mem::take(&mut self.state.own_freezes);
+        for freeze in self.policy.schedule.freezes.iter().filter(|freeze| freeze.set_at.is_none()) {
+            let index = known.iter().position(|(dates, _)| *dates == freeze.dates());
+            let entry = index.map_or((freeze.dates(), self.now.wall), |index| known.remove(index));
+            self.state.own_freezes.push(entry);
+        }
+    }
+
+    fn freeze_set_at(&self, freeze: &MaintenanceFreeze) -> Option<Timestamp> {
+        let own = self.state.own_freezes.iter().filter(|(dates, _)| *dates == freeze.dates());
+        freeze.set_at.or_else(|| own.map(|(_, seen)| *seen).max())
+    }
+
+    /// Returns a freeze that is in effect, and has begun or was set after `since`.
+    pub(super) fn find_freeze_newer_than(&self, since: Timestamp) -> Option<&MaintenanceFreeze> {
+        self.policy
+            .schedule
+            .freezes_at(self.now.wall)
+            .find(|freeze| freeze.start() > since || self.freeze_set_at(freeze) > Some(since))
+    }
+
+    /// Returns a freeze that is in effect, and was not at the latest request. Two may have the same dates.
+    fn find_freeze_not_overridden(&self) -> Option<&MaintenanceFreeze> {
+        let mut overridden = self.state.overridden_freezes.clone();
+        let mut freezes: Vec<_> = self.policy.schedule.freezes_at(self.now.wall).collect();
+        freezes.sort_by_key(|freeze| self.freeze_set_at(freeze));
+        freezes.into_iter().find(|freeze| {
+            let index = overridden.iter().position(|dates| *dates == freeze.dates());
+            index.map(|index| overridden.remove(index)).is_none()
+        })
     }
 
     /// Returns whether a request has ended. The caller must make sure that the drain has not begun.
@@ -58,19 +94,21 @@ impl StateMachine<'_> {
         }
         let Some(why) = reboot.or(rollback).or(install) else { return command.is_some() };
         self.note_request_outcome(RequestOutcome::Cancelled, &why);
-        // The fleet shows how an order has ended.
-        for tracked in self.state.tracked_request.iter_mut().filter(|it| it.order.is_none()) {
-            let verdict = Verdict::new(VerdictCode::CalledOff, why.clone());
-            tracked.lapse = Some(Box::new(verdict.with_start_time(self.now.wall)));
-        }
+        self.explain_lapse(why);
         true
+    }
+
+    /// Has `rebootctl explain` say why the latest request has ended.
+    pub(super) fn explain_lapse(&mut self, why: Reason) {
+        let verdict = Verdict::new(VerdictCode::CalledOff, why).with_start_time(self.now.wall);
+        if let Some(tracked) = &mut self.state.tracked_request {
+            tracked.lapse = Some(Box::new(verdict));
+        }
     }
 
     /// Returns why a waiting request, which may come from `order`, must no longer begin.
     fn find_lapse(&self, order: Option<&FleetOrder>) -> Option<Reason> {
-        let mut freezes = self.policy.schedule.freezes_at(self.now.wall);
-        let overridden = &self.state.overridden_freezes;
-        if let Some(new) = freezes.find(|freeze| !overridden.contains(&(freeze.from, freeze.to))) {
+        if let Some(new) = self.find_freeze_not_overridden() {
             return Some(describe_new_freeze(new).into());
         }
         let order = order?;

@@ -68,6 +68,7 @@ pub struct Step {
 pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let mut machine = StateMachine::new(state.clone(), policy, now);
     machine.update_reboot_deferral();
+    machine.note_own_freezes();
     // A new request must not carry an older one into a freeze that has begun since the last step.
     if !matches!(event, Event::Done { .. }) && state.phase.job_holding_slot().is_none() {
         machine.end_lapsed_requests();

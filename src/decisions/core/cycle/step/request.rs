@@ -30,6 +30,14 @@ impl StateMachine<'_> {
     pub(super) fn track_new_request(&mut self) {
         self.override_current_freezes();
         let order = self.state.current_order().map(|order| order.id);
+        let earlier = gate::request_status(&self.state, self.policy);
+        if let Some(mut earlier) = earlier.filter(|it| it.order.is_some() && order.is_none()) {
+            if matches!(earlier.outcome, None | Some(RequestOutcome::Aborted)) {
+                earlier.outcome = Some(RequestOutcome::Cancelled);
+                earlier.reason = "a request on the machine has replaced the order".into();
+            }
+            self.state.earlier_order = Some(Box::new(earlier));
+        }
         self.state.tracked_request = Some(TrackedRequest { order, ..TrackedRequest::default() });
         self.state.hold_off = None;
         self.state.aborted_cycles = 0;
@@ -269,7 +277,7 @@ impl StateMachine<'_> {
         if !self.policy.accepts_orders {
             return Err((RequestOutcome::Refused, "fleet.accept_orders is false".to_owned()));
         }
-        let freeze = self.policy.schedule.freeze_newer_than(order.id, self.now.wall);
+        let freeze = self.find_freeze_newer_than(order.id);
         freeze.map_or(Ok(()), |new| Err((RequestOutcome::Cancelled, describe_new_freeze(new))))
     }
 
@@ -277,14 +285,18 @@ impl StateMachine<'_> {
     fn note_order(&mut self, id: Timestamp, taken: Result<(), (RequestOutcome, String)>) {
         self.state.seen_orders.truncate(REMEMBERED_ORDERS - 1);
         self.state.seen_orders.insert(0, id);
+        self.state.earlier_order = None;
         if let Err((outcome, reason)) = taken {
             let ended = TrackedRequest {
                 outcome: Some(outcome),
                 has_ended: true,
-                reason: reason.into(),
+                reason: (&reason).into(),
                 ..TrackedRequest::default()
             };
             self.state.tracked_request = Some(ended);
+            if outcome == RequestOutcome::Cancelled {
+                self.explain_lapse(reason.into());
+            }
         }
         self.state.tracked_request.iter_mut().for_each(|tracked| tracked.order = Some(id));
     }
