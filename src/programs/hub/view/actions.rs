@@ -437,7 +437,11 @@ impl<'a> Request<'a> {
         Proposal {
             label: "Withdraw",
             title: "Withdraw the order".to_owned(),
-            explanation: "Machines that have begun finish. The others wait for their windows again.",
+            explanation: if orders().any(|(_, order)| order.machine.is_some()) {
+                "If the machine has begun, it finishes. Otherwise it does not carry out the order."
+            } else {
+                "Machines that have begun finish. The others wait for their windows again."
+            },
             details: orders().take(1).flat_map(describe).collect(),
             notice: "The order is withdrawn.",
             changes: orders().map(withdraw).collect(),

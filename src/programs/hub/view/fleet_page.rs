@@ -71,6 +71,14 @@ struct StandingOrder<'a> {
     open: Vec<(String, MachineProgress)>,
 }
 
+impl StandingOrder<'_> {
+    fn is_pending(&self) -> bool {
+        self.open
+            .iter()
+            .any(|(_, machine)| matches!(machine.outcome, None | Some(RequestOutcome::Aborted)))
+    }
+}
+
 fn standing_orders<'a>(fleet: &'a Fleet, frame: &Frame) -> Vec<StandingOrder<'a>> {
     let mut groups = BTreeMap::<_, (&FleetOrder, Vec<&str>)>::new();
     let is_recent =
