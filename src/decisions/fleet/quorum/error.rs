@@ -34,6 +34,14 @@ pub enum EtcdClusterFault {
         voters - here
     )]
     TooManyLocalVoters { here: usize, voters: usize, needed: usize },
+    #[error(
+        "etcd is under repair: its member {member} is a learner, and has no vote until it is promoted"
+    )]
+    Learner { member: String },
+    #[error(
+        "etcd is under repair: the endpoint {endpoint} has no member; add one, or join again without that endpoint"
+    )]
+    MissingMember { endpoint: String },
 }
 
 /// The etcd cluster has active alarms or unhealthy voters.

@@ -278,7 +278,8 @@ impl EtcdCluster {
     /// An unhealthy local member is such a reason too: the lock slot would not be released until it
     /// recovers, and the whole fleet would wait. A cluster of one or two voters, or one that runs
     /// entirely on this machine, loses its quorum with every reboot. That is allowed, because the
-    /// lock is durable and the quorum returns with the machine.
+    /// lock is durable and the quorum returns with the machine. A cluster that is only so small
+    /// during a repair is [no such cluster](Self::repair_fault).
     #[must_use]
     pub fn quorum_risk_if_rebooted(&self) -> Evidence {
         if let Err(error) = self.has_local_member() {
@@ -299,9 +300,36 @@ impl EtcdCluster {
                 ),
             };
         }
-        let faults = self.faults().into_iter().chain(self.too_many_local_voters_fault());
+        let faults = self
+            .faults()
+            .into_iter()
+            .chain(self.too_many_local_voters_fault())
+            .chain(self.repair_fault());
         let reasons: Vec<String> = faults.map(|fault| fault.to_string()).collect();
         if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } }
+    }
+
+    /// Returns a fault while a member is being replaced: it is a learner, or its endpoint is all that is left
+    /// of it. Three, five or seven voters are a whole cluster, beside which a learner may stay for good.
+    #[must_use]
+    pub fn repair_fault(&self) -> Option<EtcdClusterFault> {
+        let voters = self.voters().count();
+        if voters >= 3 && voters % 2 == 1 {
+            return None;
+        }
+        if let Some(learner) = self.members.iter().find(|member| member.learner) {
+            return Some(EtcdClusterFault::Learner { member: learner.display_name() });
+        }
+        let endpoint =
+            self.endpoints_without_member().next().filter(|_| self.endpoints.len() > voters)?;
+        Some(EtcdClusterFault::MissingMember { endpoint: endpoint.url.clone() })
+    }
+
+    /// Returns the configured endpoints at which no member responds, and which none advertises.
+    pub fn endpoints_without_member(&self) -> impl Iterator<Item = &QueriedEtcdEndpoint> {
+        let is_advertised =
+            |url| self.members.iter().any(|member| member.client_urls.contains(url));
+        self.endpoints.iter().filter(move |one| one.member_id.is_err() && !is_advertised(&one.url))
     }
 
     /// Returns a fault if so many voters run on this machine that it can never go down. Clusters of

@@ -101,7 +101,7 @@ fn machine_without_a_member_ignores_etcd_health() {
 }
 
 #[test]
-fn learners_neither_count_for_quorum_nor_block_reboots() {
+fn learner_beside_three_voters_neither_counts_for_quorum_nor_blocks_reboots() {
     let unhealthy_learner = with_learner(with_unresponsive(sample_etcd_cluster(4, 1), 4), 4);
     assert_eq!(unhealthy_learner.quorum_risk_if_rebooted(), Evidence::No);
     assert_eq!(unhealthy_learner.check_health(), Ok(()));
@@ -109,6 +109,28 @@ fn learners_neither_count_for_quorum_nor_block_reboots() {
     let only_a_learner_here = with_learner(with_unresponsive(sample_etcd_cluster(4, 1), 3), 1);
     assert_eq!(only_a_learner_here.quorum_risk_if_rebooted(), Evidence::No);
     assert!(only_a_learner_here.check_health().is_err(), "but it waits for all voters");
+}
+
+#[test]
+fn no_member_goes_down_while_another_is_being_replaced() {
+    for (size, is_held) in [(2, true), (3, true), (4, false), (5, true)] {
+        let mut removed = sample_etcd_cluster(size, 1);
+        let endpoint = |member: &EtcdMember| QueriedEtcdEndpoint {
+            url: member.client_urls[0].clone(),
+            member_id: if member.id < size { Ok(member.id) } else { Err("refused".to_owned()) },
+        };
+        removed.endpoints = removed.members.iter().map(endpoint).collect();
+        removed.members.pop();
+        let learning = with_learner(sample_etcd_cluster(size, 1), size);
+        for cluster in [removed, with_unresponsive(learning.clone(), size), learning] {
+            if is_held {
+                assert!(quorum_risk_reasons(&cluster)[0].starts_with("etcd is under repair"));
+            } else {
+                assert_eq!(cluster.quorum_risk_if_rebooted(), Evidence::No);
+            }
+            assert_eq!(cluster.check_health(), Ok(()), "a machine that is back releases its slot");
+        }
+    }
 }
 
 #[test]
