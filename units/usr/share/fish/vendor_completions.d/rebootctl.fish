@@ -73,7 +73,7 @@ complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "windows" -d 'Sh
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "config" -d 'Check or show the configuration, or change that of a group or the fleet'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l format -d 'Print in another program\'s format' -r -f -a "locksmith\t'Exactly the output of `locksmithctl status`'"
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -183,7 +183,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand allow" -l model -d '
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand allow" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand allow" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand allow" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -l cert -d 'Client certificate, if etcd requires one' -r -F
@@ -198,7 +198,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not 
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -f -a "lift" -d 'Let the machines install quarantined versions again, from their next check on'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and not __fish_seen_subcommand_from add lift help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -l reason -d 'Reason, shown on every machine that waits for them' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -l cert -d 'Client certificate, if etcd requires one' -r -F
@@ -210,7 +210,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fi
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from add" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from lift" -l reason -d 'Reason to record' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from lift" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from lift" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from lift" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from lift" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand quarantine; and __fish_seen_subcommand_from lift" -l cert -d 'Client certificate, if etcd requires one' -r -F
@@ -229,7 +229,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand send-need-reboot" -s
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand send-need-reboot" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l reason -d 'Reason for taking the slot; shown on machines that wait for it' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l expected -d 'Expected time to hold the slot ("2h"); after that, the slot is marked as overdue' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -241,7 +241,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l json -d 'Pr
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l reason -d 'Reason to record in the lock\'s history' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -252,7 +252,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l password-
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -265,7 +265,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -s h -l hel
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l reason -d 'Reason for the halt; shown on every machine of the group' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l for -d 'Lift the halt automatically after this time ("2d"), measured by the lock store\'s clock' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -279,7 +279,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l json -d 'Pr
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l reason -d 'Reason to record in the lock\'s history' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -291,7 +291,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l fleet -d 
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -302,7 +302,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l password-f
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -319,7 +319,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l cve -d 'Li
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l kernel -d 'List only machines whose running kernel\'s release contains this text' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l release -d 'List only machines that run this release of their channel, or whose distribution\'s name contains this text ("24.04", "bookworm")' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l sort -d 'Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -339,7 +339,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand log" -l csv -d 'Prin
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand log" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand log" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l since -d 'Start of the period: a duration ("30d") or a time ("2026-11-01")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -353,7 +353,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -l html -d '
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand report" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l until -d 'End of the forecast: a duration ("3d") or a time ("2027-01-08 18:00")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -372,7 +372,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand notify" -s V -l vers
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand leave" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand leave" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand leave" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -385,7 +385,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -s h -l help
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forget" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l config-root -d 'Root directory of the configuration and of the system to inspect' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l apt-config -d 'Configuration file that apt reads first (`APT_CONFIG`)' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -579,7 +579,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from run" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from run" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from run" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from run" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from run" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -653,7 +653,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l reason -d 'Reason for the recall; shown on every machine' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l back-to -d 'Older release to roll machines back to (default: they keep the recalled release until there is a newer one)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l channel -d 'Recall the release only in this channel (default: in all channels that have it)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -681,7 +681,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from prune" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from prune" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from prune" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -770,7 +770,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_s
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l time-zone -d 'The time zone of the windows or dates (default: that of each machine)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l reason -d 'The reason for a freeze' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -783,7 +783,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_s
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from set" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
@@ -795,7 +795,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_s
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from unset" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from shared" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from shared" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from shared" -l group -d 'Lock group (default: this machine\'s groups, or "default" with --endpoint; commands that act on a single group use this machine\'s first)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from shared" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from shared" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
