@@ -151,7 +151,8 @@ pub fn normalize_state(
 fn normalize_task(task: &mut PhaseEffectStatus, now: MonotonicTime) {
     match task {
         PhaseEffectStatus::Due => {}
-        PhaseEffectStatus::Running { id, tries, since } => {
+        PhaseEffectStatus::Running { id, tries, since, error } => {
+            error.clear();
             *since = None;
             *id = PHASE_EFFECT;
             *tries = (*tries).min(MAX_COUNTED_TRIES);

@@ -170,7 +170,8 @@ pub fn staged_state(at: Now) -> State {
 /// entering the phase is not changed.
 pub fn with_running_effect(mut state: State, phase: Phase) -> State {
     state.phase = phase;
-    state.task = PhaseEffectStatus::Running { id: EffectId(7), tries: 0, since: None };
+    state.task =
+        PhaseEffectStatus::Running { id: EffectId(7), tries: 0, since: None, error: String::new() };
     state.next_effect = 8;
     state
 }

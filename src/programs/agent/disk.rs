@@ -131,7 +131,12 @@ mod tests {
     fn effects_are_deferred_on_a_full_disk_and_start_later_if_still_awaited() {
         let now = Now { wall: Timestamp::UNIX_EPOCH, mono: MonotonicTime(0) };
         let mut state = State::new("nonce".to_owned(), BootId("boot".to_owned()), now);
-        state.task = PhaseEffectStatus::Running { id: EffectId(2), tries: 0, since: None };
+        state.task = PhaseEffectStatus::Running {
+            id: EffectId(2),
+            tries: 0,
+            since: None,
+            error: String::new(),
+        };
         let dir = tempfile::tempdir().unwrap();
         let mut disk = StateFileWriter::new(dir.path().join("state.json"));
         // Every write to /dev/full fails with ENOSPC.

@@ -88,7 +88,8 @@ fn with_resume(resume: fn(State, &BootId, &Policy, Now) -> Step) -> Implementati
 fn redirect_step(mut result: Step, phase: Phase, effect: Effect) -> Step {
     let id = EffectId(result.state.next_effect);
     result.state.phase = phase;
-    result.state.task = PhaseEffectStatus::Running { id, tries: 0, since: None };
+    result.state.task =
+        PhaseEffectStatus::Running { id, tries: 0, since: None, error: String::new() };
     result.state.next_effect += 1;
     result.effects = vec![(id, effect)];
     result

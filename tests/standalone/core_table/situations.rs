@@ -68,7 +68,12 @@ fn in_phase(phase: Phase) -> State {
 /// Returns a state in `phase` whose effect has already failed `tries` times.
 fn in_phase_after_failures(tries: u32, phase: Phase) -> State {
     State {
-        task: PhaseEffectStatus::Running { id: EffectId(7), tries, since: None },
+        task: PhaseEffectStatus::Running {
+            id: EffectId(7),
+            tries,
+            since: None,
+            error: String::new(),
+        },
         ..in_phase(phase)
     }
 }
@@ -197,7 +202,7 @@ fn with_running_check(mut state: State) -> State {
 
 /// Returns the phase's task for rows in which effect id 7 belongs to a check or to staging.
 fn phase_task() -> PhaseEffectStatus {
-    PhaseEffectStatus::Running { id: EffectId(6), tries: 0, since: None }
+    PhaseEffectStatus::Running { id: EffectId(6), tries: 0, since: None, error: String::new() }
 }
 
 fn hold_off(until: u64) -> Option<CycleStartDelay> {

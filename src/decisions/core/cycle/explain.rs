@@ -176,7 +176,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             Code::Undoing,
             reason.after(format!("rolling back to the previous {}: ", job.kind.noun())),
         ),
-        Phase::Releasing { .. } => match last_failure_of_step(state) {
+        Phase::Releasing { .. } => match state.task.last_failure() {
             Some(error) => {
                 Verdict::new(Code::Releasing, format!("cannot release the slot yet: {error}"))
             }
@@ -191,19 +191,12 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
         }
     };
     // The login message, the list of machines and the messages have only this verdict.
-    if let Some(error) = last_failure_of_step(state)
+    if let Some(error) = state.task.last_failure()
         && !matches!(state.phase, Phase::Releasing { .. } | Phase::Failed { .. })
     {
         verdict.text = verdict.text.and(format!("; this has failed, and is repeated: {error}"));
     }
     verdict.with_start_time(at)
-}
-
-fn last_failure_of_step(state: &State) -> Option<&str> {
-    match &state.task {
-        PhaseEffectStatus::Later { error, .. } if !error.is_empty() => Some(error),
-        _ => None,
-    }
 }
 
 fn late_failure_verdict(state: &State) -> Option<Verdict> {

@@ -201,6 +201,9 @@ pub enum PhaseEffectStatus {
         /// When the effect first failed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         since: Option<Timestamp>,
+        /// The error from the last attempt. This one may take as long to fail.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        error: String,
     },
     /// The effect will be issued again later, as a retry or as the next poll.
     Later {
@@ -212,6 +215,14 @@ pub enum PhaseEffectStatus {
         /// When the effect first failed.
         since: Timestamp,
     },
+}
+
+impl PhaseEffectStatus {
+    /// Returns the error of the last attempt, if the effect is being repeated.
+    pub(crate) fn last_failure(&self) -> Option<&str> {
+        let (Self::Running { error, .. } | Self::Later { error, .. }) = self else { return None };
+        Some(error.as_str()).filter(|error| !error.is_empty())
+    }
 }
 
 /// The state of update preparation: checking for updates, and staging them.

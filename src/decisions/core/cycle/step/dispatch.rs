@@ -81,7 +81,9 @@ impl StateMachine<'_> {
         }
         if let Some(effect) = self.due_quarantine_write().or_else(|| self.next_phase_effect()) {
             let id = self.issue_effect(effect);
-            self.state.task = PhaseEffectStatus::Running { id, tries, since };
+            let error =
+                self.state.task.last_failure().filter(|_| tries > 0).unwrap_or_default().to_owned();
+            self.state.task = PhaseEffectStatus::Running { id, tries, since, error };
         }
     }
 
