@@ -417,7 +417,7 @@ pub struct UnattendedMigrationArgs {
 #[derive(Debug, clap::Args)]
 pub struct LockMigrationArgs {
     /// Endpoint of the other program's etcd (repeatable). Its keys are only read.
-    #[arg(long, value_name = "URL", required = true)]
+    #[arg(long, value_name = "URL", required = true, value_delimiter = ',')]
     pub endpoint: Vec<String>,
     /// Import only this group (the unnamed group is called "default").
     #[arg(long)]
@@ -454,7 +454,7 @@ pub struct BalancerArgs {
     pub prefix: Option<String>,
     /// Read from this etcd endpoint (repeatable; default: the endpoints in this machine's
     /// configuration).
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub endpoint: Vec<String>,
     /// TLS and login options for etcd.
     #[command(flatten)]

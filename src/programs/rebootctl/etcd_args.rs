@@ -28,9 +28,9 @@ pub struct EtcdCredentials {
 /// directly in etcd.
 #[derive(Debug, clap::Args)]
 pub struct LockSelectorArgs {
-    /// Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or
+    /// Connect to this etcd endpoint instead of the local agent (repeatable, or separated by commas): http://HOST:PORT, or
     /// https://HOST:PORT with --cacert.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub endpoint: Vec<String>,
     /// Lock group (default: this machine's groups, or "default" with --endpoint; commands that act on
     /// a single group use this machine's first).
