@@ -378,8 +378,8 @@ verdict_codes! {
     /// The next one can begin an hour later, or with `rebootctl reboot`. Or a freeze has ended a
     /// request that was waiting; that is shown for a day.
     CalledOff = "called-off", Normal, "called off";
-    /// A member of etcd runs on this machine, and another one is not healthy, or too few would be
-    /// left. `rebootctl doctor` says what to do.
+    /// A member of etcd runs on this machine, and another one is not healthy or is being replaced, or too
+    /// few would be left. `rebootctl doctor` says what to do.
     QuorumAtRisk = "quorum-at-risk", Transient, "quorum at risk",
         run("To see how to repair etcd", "rebootctl doctor"), holding(Cycle);
     /// Other machines of the group are [out of service](lock.md#machines-that-are-out-of-service), and
@@ -417,6 +417,13 @@ verdict_codes! {
         holding(Cycle);
     /// The lock store cannot be reached, or has no quorum. Nothing begins until it is back.
     LockStoreUnreachable = "lock-store-unreachable", Stuck, "cannot reach the lock", holding(Cycle);
+    /// etcd has raised an alarm, as when its database is full. No machine can take or release a slot.
+    EtcdAlarm = "etcd-alarm", Stuck, "etcd has an alarm",
+        run("To see how to repair etcd", "rebootctl doctor"), holding(Cycle);
+    /// A certificate on which the lock depends [expires soon](etcd-fleet.md#certificates-that-expire), or has
+    /// expired. The text says which one.
+    CertificateExpires = "certificate-expires", Notice, "a certificate must be renewed",
+        run("Renew it. To look at it again", "rebootctl check");
 
     // # In a cycle
 

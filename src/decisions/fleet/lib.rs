@@ -6,6 +6,7 @@ pub mod audit_trail;
 pub mod availability;
 pub mod backlog;
 pub mod balancer_list;
+pub mod certificates;
 pub mod cycle_recorder;
 pub mod describe;
 pub mod documents;

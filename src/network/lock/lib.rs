@@ -20,6 +20,7 @@ use lockkeeper_core::{
 };
 pub use lockkeeper_fleet::record::NodeRecord;
 use lockkeeper_fleet::{
+    certificates::CertificateDates,
     missing::{MachineSilence, MissingMachines},
     quorum::{EtcdCluster, EtcdLeadershipHandover},
     record::{HolderActivity, RelayedRecord},
@@ -39,6 +40,7 @@ mod document_dir;
 mod documents;
 mod error;
 pub mod etcd;
+pub mod expiry;
 pub mod fleetlock;
 pub mod local;
 mod overview;
@@ -424,6 +426,16 @@ impl LockStore {
         match self {
             Self::Etcd(store) => store.cluster_status(own_addresses).await.map(Some),
             Self::Local(_) | Self::FleetLock(_) => Ok(None),
+        }
+    }
+
+    /// Returns the certificates of this client and of the store's servers, as far as they can be seen from the
+    /// machine with `own_addresses`. Other code reports a file or a server that cannot be read.
+    pub async fn certificates(&self, own_addresses: &[IpAddr]) -> Vec<CertificateDates> {
+        match self {
+            Self::Etcd(store) => Box::pin(store.certificates(own_addresses)).await,
+            Self::FleetLock(store) => Box::pin(store.certificates()).await,
+            Self::Local(_) => Vec::new(),
         }
     }
 

@@ -21,7 +21,7 @@ use lockkeeper_core::{
         service::ServiceReport,
         state::{AGENT_STATE_FILE_NAME, Phase, State},
         step::{Step, next_wakeup, step},
-        verdict::{Verdict, VerdictCode},
+        verdict::Verdict,
     },
     error::format_error_chain,
     lock::{
@@ -34,7 +34,6 @@ use lockkeeper_core::{
     reboot::{reboot_kind, stale::StaleUnitsReport},
     time::{MonotonicTime, Now},
 };
-use lockkeeper_fleet::duplicates;
 use lockkeeper_host::{boot::boot_id, node};
 use lockkeeper_lock::{LockStore, configured, turn::GROUP_POLL_INTERVAL};
 use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
@@ -65,6 +64,7 @@ use super::{
     service_status::ServiceStatus,
     shared_settings::GroupReader,
     snapshot::AgentSnapshot,
+    store_watch,
 };
 
 mod reload;
@@ -100,7 +100,8 @@ pub struct Agent {
     stale_report: StaleUnitsReport,
     pull_report: pull::ImagePullReport,
     notes: CheckNotes,
-    duplicate_id: Option<Verdict>,
+    /// The verdicts of background tasks.
+    warnings: Vec<Verdict>,
     effect_note: Option<Verdict>,
     service: ServiceStatus,
     /// Why the fleet's settings are not in force.
@@ -189,7 +190,7 @@ impl Agent {
             publisher,
             stale_report: StaleUnitsReport::default(),
             pull_report: pull::ImagePullReport::default(),
-            duplicate_id: None,
+            warnings: Vec::new(),
             effect_note: None,
             service: ServiceStatus::default(),
             shared_problem: None,
@@ -202,6 +203,7 @@ impl Agent {
         agent.commit_state_machine_step(resumed, now)?;
         tokio::spawn(in_service::watch_services(bus.clone(), snapshot_rx.clone(), sender.clone()));
         tokio::spawn(disk_reserve::watch_reserve(bus.clone(), snapshot_rx.clone(), sender.clone()));
+        tokio::spawn(store_watch::watch_store(snapshot_rx.clone(), sender.clone()));
         tokio::spawn(in_service::answer_roll_calls(
             bus.clone(),
             snapshot_rx.clone(),
@@ -255,9 +257,9 @@ impl Agent {
                         self.replace_notes(CheckNotes { of_stage, ..self.notes.clone() });
                     }
                     Some(DriverInput::Packages(news)) => self.history.record_news(*news, read_clocks().wall),
-                    Some(DriverInput::DuplicateNodeId(names)) => {
-                        let text = duplicates::duplicate_machine_id_message(&names);
-                        self.duplicate_id = text.map(|text| Verdict::new(VerdictCode::DuplicateMachineId, text));
+                    Some(DriverInput::Warning(code, verdict)) => {
+                        self.warnings.retain(|known| !known.has_code(code));
+                        self.warnings.extend(verdict);
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::SharedSettings(failure)) => self.apply_shared_settings(failure)?,
@@ -465,7 +467,7 @@ impl Agent {
                 .chain(&out_of_service)
                 .chain(notes)
                 .chain(self.notes.stage_warning(&self.state))
-                .chain(&self.duplicate_id)
+                .chain(&self.warnings)
                 .chain(&self.shared_problem)
                 .chain(&self.effect_note)
                 .chain(&incomplete_fix),

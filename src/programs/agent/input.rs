@@ -5,7 +5,12 @@ use std::collections::BTreeSet;
 
 use lockkeeper_api::executor::InstalledReview;
 use lockkeeper_core::{
-    cycle::{event::Event, progress::UpdateTaskProgress, service::ServiceReport, verdict::Verdict},
+    cycle::{
+        event::Event,
+        progress::UpdateTaskProgress,
+        service::ServiceReport,
+        verdict::{Verdict, VerdictCode},
+    },
     lock::semaphore::GroupViews,
     packages::plan::PlanId,
     reboot::stale::StaleUnitsReport,
@@ -39,8 +44,8 @@ pub(super) enum DriverInput {
     Service(Box<Result<ServiceReport, String>>, Option<BTreeSet<String>>),
     /// Installed or available packages, for the update log and the fleet.
     Packages(Box<PackageNews>),
-    /// The host names of all machines that use this node id, if there is more than one.
-    DuplicateNodeId(Vec<String>),
+    /// The verdict that a background task has with this code, or `None` when it has ended.
+    Warning(VerdictCode, Option<Verdict>),
     /// The copy of the fleet's settings was replaced, or why it could not be.
     SharedSettings(Option<String>),
     /// The progress of the running effect, or `None` when the effect has ended.

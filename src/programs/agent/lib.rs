@@ -42,6 +42,7 @@ mod service;
 mod service_status;
 mod shared_settings;
 mod snapshot;
+mod store_watch;
 mod update_log;
 
 pub use driver::Agent;

@@ -3,7 +3,8 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
-use lockkeeper_fleet::documents::DocumentId;
+use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_fleet::{documents::DocumentId, duplicates::duplicate_machine_id_message};
 use lockkeeper_host::node;
 use lockkeeper_lock::{DocumentDir, LockStore, NodeRecord, configured};
 use tokio::{
@@ -151,7 +152,10 @@ async fn run_node_record_publisher(
             Ok(duplicates) => {
                 if duplicates != known_duplicates {
                     known_duplicates.clone_from(&duplicates);
-                    let _ = inputs.send(DriverInput::DuplicateNodeId(duplicates));
+                    let code = VerdictCode::DuplicateMachineId;
+                    let verdict = duplicate_machine_id_message(&duplicates)
+                        .map(|text| Verdict::new(code, text));
+                    let _ = inputs.send(DriverInput::Warning(code, verdict));
                 }
                 tries = 0;
                 let _ =

@@ -15,7 +15,9 @@ use lockkeeper_core::{
     },
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_fleet::{availability::Member, shared_settings::SharedSettings};
+use lockkeeper_fleet::{
+    availability::Member, certificates::CertificateDates, shared_settings::SharedSettings,
+};
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     LockStore, LockStoreError,
@@ -84,6 +86,7 @@ pub struct FleetLockRequestHandler {
     pub(super) roll_calls: Recent<Arc<RollCalls>>,
     pub(super) token_users: TokenUsers,
     pub(super) reports: ReportSchedule,
+    pub(super) certificates: tokio::sync::watch::Sender<Vec<CertificateDates>>,
     /// Held while a canary record is stored, so that concurrent requests cannot exceed the limits.
     pub(super) canary_write_lock: tokio::sync::Mutex<()>,
 }
@@ -105,6 +108,7 @@ impl FleetLockRequestHandler {
             roll_calls: Recent::default(),
             token_users: TokenUsers::default(),
             reports: ReportSchedule::default(),
+            certificates: tokio::sync::watch::Sender::default(),
             canary_write_lock: tokio::sync::Mutex::default(),
             outbox: None,
         }

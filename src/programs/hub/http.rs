@@ -258,7 +258,13 @@ impl Exchange<'_> {
                 let node = token_for.filter(|_| is_administrator);
                 let machine_token = node.and_then(|node| self.secrets.ordinary_token_of(&node));
                 let next = self.secrets.announcement_for(caller.node.as_deref());
-                Ok(HubResponse::ok_with_json(&Access { is_administrator, machine_token, next }))
+                let certificates = handler.certificates.borrow().clone();
+                Ok(HubResponse::ok_with_json(&Access {
+                    is_administrator,
+                    machine_token,
+                    next,
+                    certificates,
+                }))
             }
         }
     }

@@ -16,6 +16,7 @@ mod connections;
 pub mod console;
 pub mod database;
 mod documents;
+pub mod expiry;
 mod group;
 mod handler;
 mod http;

@@ -152,7 +152,7 @@ impl EtcdConnectionSettings {
     }
 
     /// Reads the CA and client certificate files for a TLS connection to `url`.
-    fn load_certificates(
+    pub(super) fn load_certificates(
         &self,
         url: &str,
     ) -> Result<EtcdTlsCertificates, EtcdConnectionSetupError> {

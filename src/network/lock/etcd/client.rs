@@ -312,6 +312,10 @@ impl EtcdEndpointPool {
         self.access.user.is_some()
     }
 
+    pub(super) fn access(&self) -> &EtcdConnectionSettings {
+        &self.access
+    }
+
     /// Calls `op` at the preferred endpoint, and fails over to the others if that is safe for this
     /// kind of call.
     pub(super) async fn call_with_failover<T, F, Fut>(
@@ -349,6 +353,10 @@ impl EtcdEndpointPool {
             }
         }
         Err(EtcdFailure::combine(&failures))
+    }
+
+    pub(super) fn disconnect(&self) {
+        self.members.iter().for_each(|member| member.set_cached_client(None));
     }
 
     /// Makes the next endpoint the preferred one, because the current one has stopped responding.
@@ -401,7 +409,7 @@ impl EndpointClient {
             Ok(client) => self.await_response(access, deadline, op(client)).await,
             Err(failure) => Err(failure),
         };
-        match outcome {
+        let outcome = match outcome {
             Err(failure) if failure.closed_by_peer && call.may_fail_over(failure.kind) => {
                 Err(match access.diagnose_tls(&self.url).await {
                     Some(why) => {
@@ -411,7 +419,12 @@ impl EndpointClient {
                 })
             }
             outcome => outcome,
-        }
+        };
+        outcome.map_err(|failure| {
+            let is_rejected = failure.kind == EtcdFailureKind::TlsRejected;
+            let expired = is_rejected.then(|| access.describe_expired_certificate()).flatten();
+            EtcdFailure { message: expired.unwrap_or(failure.message), ..failure }
+        })
     }
 
     async fn await_response<T>(

@@ -111,7 +111,8 @@ impl EtcdFailure {
         } else {
             EtcdFailureKind::NotSent
         };
-        let messages: Vec<_> = failures.iter().map(|f| f.message.as_str()).collect();
+        let mut messages: Vec<_> = failures.iter().map(|f| f.message.as_str()).collect();
+        messages.dedup();
         Self {
             kind,
             message: messages.join("; "),

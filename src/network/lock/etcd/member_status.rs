@@ -122,7 +122,7 @@ async fn linearizable_read(
 }
 
 impl MemberStatusReport {
-    fn from_status(response: &StatusResponse) -> Self {
+    pub(super) fn from_status(response: &StatusResponse) -> Self {
         let bytes = |count: i64| u64::try_from(count).unwrap_or(0);
         let leader = match response.leader() {
             0 => RaftLeader::None,

@@ -1,7 +1,7 @@
 //! Lists the members of the etcd cluster and collects the status of each, for the quorum checks
 //! before a reboot.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use etcd_client::{AlarmAction, AlarmType, MemberListResponse, ResponseHeader};
 use futures_util::future::join_all;
@@ -12,10 +12,11 @@ use lockkeeper_fleet::quorum::{
 use super::{
     EtcdStore,
     client::EtcdCallRetrySafety,
-    failure::EtcdFailure,
+    failure::{EtcdFailure, EtcdFailureKind},
     location::{MEMBER_QUERY_TIMEOUT, UrlHostLocations},
     member_status::{MemberStatusReport, StatusByUrl, confirms_quorum, query_member_statuses},
 };
+use crate::error::LockStoreError;
 
 impl EtcdStore {
     /// Returns the state of the etcd cluster as seen from the machine with the addresses `own`.
@@ -26,13 +27,23 @@ impl EtcdStore {
             Ok(list) => self.cluster_from_member_list(own, &list).await,
             Err(failure) => self.cluster_from_endpoints(own, failure).await?,
         };
+        // Older connections outlast our certificate. They would hide that no member accepts a new one.
+        if cluster.members.iter().all(|member| member.status.is_err())
+            && let Some(why) = self.pool.access().describe_expired_certificate()
+        {
+            self.pool.disconnect();
+            return Err(EtcdFailure {
+                message: why,
+                ..EtcdFailure::new(EtcdFailureKind::TlsRejected, "", "")
+            });
+        }
         if !cluster.has_quorum() {
             cluster.quorum_confirmed = self.any_member_confirms_quorum(&cluster).await;
         }
         if cluster.has_restricted_status() && cluster.has_quorum() {
             // Members that withhold their status also withhold their alarms, so query those
             // separately.
-            cluster.alarms.extend(self.fetch_alarms().await);
+            cluster.alarms.extend(self.fetch_alarms().await.unwrap_or_default());
             cluster.alarms.sort();
             cluster.alarms.dedup();
         }
@@ -90,18 +101,32 @@ impl EtcdStore {
         join_all(request).await.contains(&true)
     }
 
-    /// Returns etcd's active alarms, or an empty list if they cannot be queried.
-    async fn fetch_alarms(&self) -> Vec<EtcdAlarm> {
+    /// Returns the kinds of etcd's active alarms. One member's status has them all, and unlike the list of
+    /// alarms, it adds no entry to etcd's log.
+    pub async fn alarm_kinds(&self) -> Result<BTreeSet<String>, LockStoreError> {
+        let request =
+            self.pool.call_with_failover(EtcdCallRetrySafety::Read, |mut client| async move {
+                client.status().await
+            });
+        let alarms = match request.await {
+            Ok(status) => MemberStatusReport::from_status(&status).alarms,
+            Err(failure) if failure.from_etcd => self.fetch_alarms().await?,
+            Err(failure) => return Err(failure.into()),
+        };
+        Ok(alarms.into_iter().map(|alarm| alarm.kind).collect())
+    }
+
+    async fn fetch_alarms(&self) -> Result<Vec<EtcdAlarm>, EtcdFailure> {
         let request =
             self.pool.call_with_failover(EtcdCallRetrySafety::Read, |mut client| async move {
                 client.alarm(AlarmAction::Get, AlarmType::None, None).await
             });
-        let Ok(response) = request.await else { return Vec::new() };
+        let response = request.await?;
         let alarm = |raised: &etcd_client::AlarmMember| EtcdAlarm {
             member: raised.member_id(),
             kind: raised.alarm().as_str_name().to_owned(),
         };
-        response.alarms().iter().map(alarm).collect()
+        Ok(response.alarms().iter().map(alarm).collect())
     }
 }
 

@@ -53,6 +53,7 @@ mod client_records;
 mod depart;
 mod documents;
 pub mod election;
+mod expiry;
 mod failure;
 pub mod feed;
 mod fleet;

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{
     AlertDescription, CertificateError, ClientConfig, Error, PeerIncompatible, RootCertStore,
@@ -61,17 +62,25 @@ pub(super) async fn server_uses_tls(url: &str) -> bool {
 
 /// Makes a TLS handshake, then reads without sending. Returns the error that ends the connection,
 /// if any.
-async fn probe_handshake(url: &str, mut config: ClientConfig) -> Option<io::Error> {
+async fn probe_handshake(url: &str, config: ClientConfig) -> Option<io::Error> {
+    match shake_hands(url, config).await? {
+        Ok(mut stream) => stream.read(&mut [0; 1]).await.err(),
+        Err(error) => Some(error),
+    }
+}
+
+/// Returns `None` if nothing accepts a connection at `url`.
+pub(super) async fn shake_hands(
+    url: &str,
+    mut config: ClientConfig,
+) -> Option<io::Result<TlsStream<TcpStream>>> {
     config.alpn_protocols = vec![b"h2".to_vec()];
     let authority = url.split("://").nth(1)?.split('/').next()?;
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned()).ok()?;
     let stream = TcpStream::connect(authority).await.ok()?;
-    match TlsConnector::from(Arc::new(config)).connect(name, stream).await {
-        Ok(mut stream) => stream.read(&mut [0; 1]).await.err(),
-        Err(error) => Some(error),
-    }
+    Some(TlsConnector::from(Arc::new(config)).connect(name, stream).await)
 }
 
 /// Returns the certificate or protocol problem that `error` describes, if any. After such an error

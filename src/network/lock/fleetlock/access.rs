@@ -1,6 +1,7 @@
 //! What the hub tells a client about its access: its rights, and the hub's next address.
 
 use lockkeeper_core::digest::encode_hex;
+use lockkeeper_fleet::certificates::CertificateDates;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -20,6 +21,8 @@ pub struct Access {
     pub is_administrator: bool,
     pub machine_token: Option<String>,
     pub next: Option<AnnouncedAddress>,
+    /// The certificates on which the hub depends.
+    pub certificates: Vec<CertificateDates>,
 }
 
 /// Where a hub answers, and how it is recognised.

@@ -48,6 +48,7 @@ use super::{error::LockStoreError, stored::FencingToken};
 pub mod access;
 mod addresses;
 mod canaries;
+mod expiry;
 mod holders;
 mod http;
 pub mod join;

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_fleet::certificates::CertificateDates;
 use lockkeeper_http::{self as http, HttpClientOptions, HttpProxy};
 use reqwest::{
     Client, Response, StatusCode,
@@ -28,7 +29,10 @@ use super::{
         STORE_STAMP_HEADER,
     },
 };
-use crate::error::LockStoreError;
+use crate::{
+    error::LockStoreError,
+    expiry::{dates_of_chain, dates_of_file},
+};
 
 /// Short, because each request for a slot waits this long while the next address is silent.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
@@ -233,6 +237,32 @@ impl Transport {
         Ok(response)
     }
 
+    /// Returns the certificates of the server and of this client, or `None` without TLS.
+    pub(super) async fn certificates(&self) -> Option<Vec<CertificateDates>> {
+        let url = Some(self.url()).filter(|url| url.starts_with("https://"))?;
+        let (options, proxy) = self.client_options();
+        let served = http::fetch_unverified_certificate(&url, &options, proxy).await;
+        let served = Vec::from_iter(served.ok().map(Into::into));
+        let mut found =
+            dates_of_chain(&format!("the certificate of {url}"), &served, options.ca_file);
+        found.extend(
+            options.identity.into_iter().flat_map(|(file, _)| {
+                dates_of_file("the client certificate", file, options.ca_file)
+            }),
+        );
+        Some(found)
+    }
+
+    fn client_options(&self) -> (HttpClientOptions<'_>, HttpProxy<'_>) {
+        let FleetLockServer { ca_file, identity, timeout, proxy, .. } = &*self.server;
+        let options = HttpClientOptions {
+            ca_file: ca_file.as_deref(),
+            identity: identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())),
+            timeout: *timeout,
+        };
+        (options, if proxy.is_empty() { HttpProxy::Direct } else { HttpProxy::Url(proxy) })
+    }
+
     fn read_token(&self) -> Result<Option<String>, http::HttpError> {
         self.server.token_file.as_deref().map(http::read_newest_bearer_token).transpose()
     }
@@ -248,13 +278,7 @@ impl Transport {
         {
             return Ok(client.clone());
         }
-        let FleetLockServer { ca_file, identity, timeout, proxy, .. } = &*self.server;
-        let options = HttpClientOptions {
-            ca_file: ca_file.as_deref(),
-            identity: identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())),
-            timeout: *timeout,
-        };
-        let proxy = if proxy.is_empty() { HttpProxy::Direct } else { HttpProxy::Url(proxy) };
+        let (options, proxy) = self.client_options();
         let client = match moved {
             Some(moved) => http::build_client_trusting(moved.trusted.as_deref(), &options, proxy)?,
             None => http::build_client_with_proxy(&options, proxy)?,

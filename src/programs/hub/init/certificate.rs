@@ -11,7 +11,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
-use yasna::Tag;
+use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 use super::error::InitError;
 use crate::{secrets::read_certificates, secrets_error::read_secret_file};
@@ -80,39 +80,18 @@ impl Certificate {
     }
 
     /// Returns the host names and IP addresses in the extension `subjectAltName` (RFC 5280, 4.2.1.6).
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "the methods' lifetimes are too narrow"
-    )]
     pub(crate) fn names(&self) -> Option<Vec<String>> {
-        const SUBJECT_ALT_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x11];
-        let items = |der: &[u8]| {
-            yasna::parse_der(der, |list| list.collect_sequence_of(|item| item.read_der())).ok()
-        };
-        let tagged = items(items(&self.0)?.first()?)?.pop()?;
-        let extensions =
-            yasna::parse_der(&tagged, |der| der.read_tagged(Tag::context(3), |der| der.read_der()))
-                .ok()?;
-        let mut extensions =
-            items(&extensions)?.into_iter().filter_map(|extension| items(&extension));
-        let found =
-            extensions.find(|parts| parts.first().is_some_and(|id| *id == SUBJECT_ALT_NAME))?;
-        let list = yasna::parse_der(found.last()?, |der| der.read_bytes()).ok()?;
-        let name = |der: Vec<u8>| {
-            let name = yasna::parse_der(&der, |der| der.read_tagged_der()).ok()?;
-            match (name.tag().tag_number, name.value()) {
-                (2, text) => String::from_utf8(text.to_vec()).ok(),
-                (7, bytes) => {
-                    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                    Some(
-                        v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-                            .ok()?
-                            .to_string(),
-                    )
-                }
-                _ => None,
+        let (_, certificate) = parse_x509_certificate(&self.0).ok()?;
+        let name = |name: &GeneralName<'_>| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                Some(
+                    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string(),
+                )
             }
+            _ => None,
         };
-        items(&list)?.into_iter().map(name).collect()
+        certificate.subject_alternative_name().ok()??.value.general_names.iter().map(name).collect()
     }
 }
