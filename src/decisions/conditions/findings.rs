@@ -75,7 +75,7 @@ finding_codes! {
     MemberIll = "member-ill", Trouble;
     /// A member has no vote yet. You can promote it.
     Learner = "learner", Note;
-    /// A learner does not respond, or is not healthy. Nothing waits for it.
+    /// A learner does not respond, or is not healthy.
     LearnerIll = "learner-ill", Warning;
     /// A configured endpoint does not belong to any member of this cluster.
     EndpointDead = "endpoint-dead", Warning;

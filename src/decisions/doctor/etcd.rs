@@ -3,9 +3,12 @@
 
 use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::text::counted;
-use lockkeeper_fleet::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
+use lockkeeper_fleet::quorum::{
+    EtcdAlarm, EtcdCluster, EtcdMember, QueriedEtcdEndpoint, RaftLeader,
+};
 
 use super::{
+    etcdctl::{Etcdctl, shell_word},
     facts::DoctorLockStoreFacts,
     finding::{DoctorFinding, finding},
 };
@@ -29,9 +32,11 @@ pub(super) fn diagnose_etcd_cluster(
     let mut findings = Vec::new();
     findings.extend(diagnose_etcd_quorum(etcdctl, cluster));
     findings.extend(diagnose_etcd_members(etcdctl, cluster));
-    findings.extend(diagnose_etcd_endpoints(cluster));
-    findings
-        .extend(cluster.alarms.iter().map(|raised| etcd_alarm_finding(etcdctl, cluster, raised)));
+    findings.extend(diagnose_etcd_endpoints(etcdctl, cluster));
+    // The members have the same data, so they all run out of space, and one repair serves them all.
+    let mut alarms: Vec<_> = cluster.alarms.iter().collect();
+    alarms.dedup_by(|a, b| a.kind == "NOSPACE" && b.kind == a.kind);
+    findings.extend(alarms.into_iter().map(|raised| etcd_alarm_finding(etcdctl, cluster, raised)));
     findings.extend(diagnose_etcd_versions(cluster));
     findings.extend(diagnose_etcd_database_size(etcdctl, cluster));
     findings.extend(diagnose_etcd_cluster_size(etcdctl, cluster));
@@ -42,18 +47,28 @@ pub(super) fn diagnose_etcd_cluster(
     if !super::finding::has_trouble(&findings) {
         findings.push(etcd_healthy_finding(cluster));
     }
+    if etcdctl.needs_root {
+        let admin = etcdctl.admin(cluster);
+        let repairs = findings
+            .iter_mut()
+            .filter(|found| found.commands.iter().any(|command| command.starts_with(&admin)));
+        for found in repairs {
+            found.text =
+                found.text.clone().and(". etcdctl asks for the password of etcd's user root");
+        }
+    }
     findings
 }
 
-fn etcd_unreachable_finding(etcdctl: &str, why: &str) -> DoctorFinding {
+fn etcd_unreachable_finding(etcdctl: &Etcdctl, why: &str) -> DoctorFinding {
     let text = format!("no etcd member is reachable: {why}; no update starts until one responds");
     finding(FindingCode::EtcdUnreachable, text).with_commands([
         "systemctl status etcd  # on each machine with a member".to_owned(),
-        format!("{etcdctl} endpoint status"),
+        format!("{} endpoint status", etcdctl.anonymous()),
     ])
 }
 
-fn diagnose_etcd_quorum(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFinding> {
+fn diagnose_etcd_quorum(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Option<DoctorFinding> {
     if cluster.has_quorum() {
         return None;
     }
@@ -72,7 +87,7 @@ fn diagnose_etcd_quorum(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFi
                 "journalctl -u etcd -n 50  # on each member: do they reach {} ?",
                 peers.join(" ")
             ),
-            format!("{etcdctl} endpoint status"),
+            format!("{} endpoint status", etcdctl.anonymous()),
         ]));
     }
     if !cluster.has_lost_quorum() {
@@ -97,7 +112,7 @@ fn diagnose_etcd_quorum(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFi
 
 /// Returns the finding for a quorum whose state is unknown. It suggests nothing that would harm a
 /// cluster that still has its quorum.
-fn quorum_unknown_finding(etcdctl: &str, cluster: &EtcdCluster) -> DoctorFinding {
+fn quorum_unknown_finding(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> DoctorFinding {
     let describe_member = |member: &EtcdMember| match &member.status {
         Ok(status) if status.leader == RaftLeader::None => "sees no leader".to_owned(),
         Ok(status) if status.errors.is_empty() => "sees a leader".to_owned(),
@@ -113,14 +128,15 @@ fn quorum_unknown_finding(etcdctl: &str, cluster: &EtcdCluster) -> DoctorFinding
     );
     let members = cluster.voters().filter(|member| member.status.is_err());
     let inspect = members.map(service_status_command);
-    finding(FindingCode::QuorumUnknown, text)
-        .with_commands(inspect)
-        .with_commands([format!("{etcdctl} endpoint health  # on a machine that reaches them all")])
+    finding(FindingCode::QuorumUnknown, text).with_commands(inspect).with_commands([format!(
+        "{} endpoint health  # on a machine that reaches them all",
+        etcdctl.own()
+    )])
 }
 
 /// Returns the commands for a lost quorum: first those that restart the missing members, then those
 /// that continue without them.
-fn quorum_recovery_commands(etcdctl: &str, cluster: &EtcdCluster) -> Vec<String> {
+fn quorum_recovery_commands(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<String> {
     let unresponsive = cluster.voters().filter(|member| member.status.is_err());
     let mut commands: Vec<String> = unresponsive
         .map(|member| format!("systemctl start etcd  # on {}", etcd_member_host(member)))
@@ -136,12 +152,8 @@ fn quorum_recovery_commands(etcdctl: &str, cluster: &EtcdCluster) -> Vec<String>
 /// Returns the commands that turn `survivor` into a single-member cluster. The backup is a copy of
 /// its data directory: with authentication enabled, a snapshot needs a login, and a login needs the
 /// quorum.
-fn force_new_cluster_commands(etcdctl: &str, survivor: &EtcdMember) -> [String; 8] {
-    let (on, url) = (etcd_member_host(survivor), survivor.client_urls.join(","));
-    let certificates = etcdctl_root_auth_options(etcdctl);
-    let urls = survivor.client_urls.iter();
-    let endpoint_args: String = urls.flat_map(|url| [" --endpoint ", url]).collect();
-    let password = if certificates.contains("--user=") { " --password-file FILE" } else { "" };
+fn force_new_cluster_commands(etcdctl: &Etcdctl, survivor: &EtcdMember) -> [String; 8] {
+    let (on, options) = (etcd_member_host(survivor), etcdctl.rebootctl_options(survivor));
     [
         "systemctl stop lockkeeperd  # if they are lost: on every machine that is up, until \
          the end"
@@ -154,49 +166,54 @@ fn force_new_cluster_commands(etcdctl: &str, survivor: &EtcdMember) -> [String; 
             "sed -i /ETCD_FORCE_NEW_CLUSTER/d /etc/default/etcd  # on {on}, before any restart"
         ),
         format!(
-            "rebootctl status{endpoint_args}{certificates}{password}  # the last writes may be \
+            "rebootctl status{options}  # the last writes may be \
              lost: lock each machine that should hold a slot but does not"
         ),
-        member_add_command(
-            &format!("etcdctl --endpoints={url}{certificates}"),
-            "NAME",
-            "http://HOST:2380",
-        ),
+        "systemctl start lockkeeperd  # on every machine; then `rebootctl doctor` says how to add members".to_owned(),
     ]
 }
 
-/// Returns the `etcdctl` options other than `--endpoints`, with the user, if any, replaced by
-/// etcd's root. `rebootctl` accepts the same options.
-fn etcdctl_root_auth_options(etcdctl: &str) -> String {
-    let options = etcdctl.split(' ').skip(2);
-    let root = |word| if str::starts_with(word, "--user=") { "--user=root" } else { word };
-    options.flat_map(|word| [" ", root(word)]).collect()
-}
-
-fn member_add_command(etcdctl: &str, name: &str, peer: &str) -> String {
+/// `admin` is `etcdctl` with the rights for a repair.
+fn member_add_command(admin: &str, name: &str, peer: &str) -> String {
     format!(
-        "{etcdctl} member add {name} --learner --peer-urls={peer}  # then start it with an empty data \
-         directory and ETCD_INITIAL_CLUSTER_STATE=existing, and `member promote` it"
+        "{admin} member add {} --learner --peer-urls={}  # then start it with an empty data \
+         directory and the settings that this prints, and run `rebootctl doctor` again",
+        shell_word(name),
+        shell_word(peer)
     )
 }
 
-fn diagnose_etcd_members(etcdctl: &str, cluster: &EtcdCluster) -> Vec<DoctorFinding> {
+/// Returns the command that adds a member on `host`, with the scheme and port of the other peers.
+fn new_member_command(etcdctl: &Etcdctl, cluster: &EtcdCluster, name: &str, host: &str) -> String {
+    let known = cluster.members.iter().find_map(|member| member.peer_urls.first());
+    let scheme = known.and_then(|url| url.split_once("://")).map_or("http", |(scheme, _)| scheme);
+    let port = known.and_then(|url| url.rsplit_once(':')).map_or("2380", |(_, port)| port);
+    member_add_command(&etcdctl.admin(cluster), name, &format!("{scheme}://{host}:{port}"))
+}
+
+fn diagnose_etcd_members(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<DoctorFinding> {
     let newest = cluster.max_raft_index();
     let (quorum, listed) = (cluster.has_quorum(), cluster.member_list_error.is_none());
+    let admin = &etcdctl.admin(cluster);
     let check_member = |member: &EtcdMember| {
         let problem = member.health_problem(newest).map(|ailment| ailment.to_string());
         if member.learner {
-            return Some(etcd_learner_finding(etcdctl, member, problem.as_deref()));
+            return Some(etcd_learner_finding(
+                admin,
+                member,
+                problem.as_deref(),
+                cluster.repair_fault().is_some(),
+            ));
         }
         match (&member.status, problem?) {
             (Err(_), why) if member.name.is_empty() => {
-                Some(unstarted_member_finding(etcdctl, member, &why))
+                Some(unstarted_member_finding(admin, member, &why))
             }
             (Err(error), why) if !error.unresponsive => {
                 Some(member_health_unknown_finding(etcdctl, member, &why))
             }
             (Err(_), why) => {
-                Some(unresponsive_member_finding(etcdctl, member, &why, quorum && listed))
+                Some(unresponsive_member_finding(admin, member, &why, quorum && listed))
             }
             // Without a quorum no member sees a leader, which `check_quorum` already reports.
             (Ok(_), _) if !quorum => None,
@@ -208,13 +225,17 @@ fn diagnose_etcd_members(etcdctl: &str, cluster: &EtcdCluster) -> Vec<DoctorFind
 
 /// Returns the finding for a member that may be healthy: something responds at its address, or it
 /// could not be queried.
-fn member_health_unknown_finding(etcdctl: &str, member: &EtcdMember, why: &str) -> DoctorFinding {
+fn member_health_unknown_finding(
+    etcdctl: &Etcdctl,
+    member: &EtcdMember,
+    why: &str,
+) -> DoctorFinding {
     let text = format!(
         "cannot determine the health of etcd member {} from here: {why}; until it is known, no machine with a member reboots",
         member.display_name()
     );
     finding(FindingCode::MemberUnseen, text).with_commands([
-        format!("{etcdctl} endpoint health  # does it reject other clients, too?"),
+        format!("{} endpoint health  # does it reject other clients, too?", etcdctl.own()),
         service_status_command(member),
     ])
 }
@@ -222,7 +243,7 @@ fn member_health_unknown_finding(etcdctl: &str, member: &EtcdMember, why: &str) 
 /// Returns the finding for a member that does not respond. `removable` is true if etcd is able to
 /// remove the member and is known to list it under this id.
 fn unresponsive_member_finding(
-    etcdctl: &str,
+    admin: &str,
     member: &EtcdMember,
     why: &str,
     removable: bool,
@@ -239,22 +260,22 @@ fn unresponsive_member_finding(
     }
     found.with_commands([
         format!(
-            "{etcdctl} member remove {:x}  # only if it is permanently lost, or its machine was \
-             reinstalled",
+            "{admin} member remove {:x}  # only if it is permanently lost, or its machine was \
+             reinstalled; `etcd-setup replace` does this and the rest",
             member.id
         ),
-        member_add_command(etcdctl, &member.name, &member.peer_urls.join(",")),
+        member_add_command(admin, &member.name, &member.peer_urls.join(",")),
     ])
 }
 
-fn unstarted_member_finding(etcdctl: &str, member: &EtcdMember, why: &str) -> DoctorFinding {
+fn unstarted_member_finding(admin: &str, member: &EtcdMember, why: &str) -> DoctorFinding {
     let text = format!(
         "an etcd member was added for {} but has not been started: {why}; it counts as a voter that is down",
         member.peer_urls.join(", ")
     );
     finding(FindingCode::MemberUnstarted, text).with_commands([
         format!("systemctl start etcd  # on {}", etcd_member_host(member)),
-        format!("{etcdctl} member remove {:x}  # or remove it again", member.id),
+        format!("{admin} member remove {:x}  # or remove it again", member.id),
     ])
 }
 
@@ -269,45 +290,71 @@ fn unhealthy_member_finding(member: &EtcdMember, why: &str) -> DoctorFinding {
 }
 
 fn etcd_learner_finding(
-    etcdctl: &str,
+    admin: &str,
     member: &EtcdMember,
     problem: Option<&str>,
+    is_awaited: bool,
 ) -> DoctorFinding {
     let title = member.display_name();
+    let effect = if is_awaited {
+        "until it is promoted, no machine with a member reboots"
+    } else {
+        "this does not block reboots"
+    };
     let Some(why) = problem else {
-        let text = format!("etcd member {title} is a learner: it follows and has no vote");
-        let promote = format!("{etcdctl} member promote {:x}  # gives it a vote", member.id);
+        let text =
+            format!("etcd member {title} is a learner: it follows and has no vote; {effect}");
+        let promote = format!("{admin} member promote {:x}  # gives it a vote", member.id);
         return finding(FindingCode::Learner, text).with_commands([promote]);
     };
-    let text = format!(
-        "etcd member {title} is a learner and is unhealthy: {why}; this does not block reboots"
-    );
+    let text = format!("etcd member {title} is a learner and is unhealthy: {why}; {effect}");
     finding(FindingCode::LearnerIll, text).with_commands([
         service_status_command(member),
-        format!("{etcdctl} member remove {:x}  # if it is not wanted", member.id),
+        format!("{admin} member remove {:x}  # if it is not wanted", member.id),
     ])
 }
 
-/// Warns of configured endpoints that lead to no member. Endpoints of known members are skipped,
-/// because `check_members` reports those.
-fn diagnose_etcd_endpoints(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
-    let belongs_to_member =
-        |url: &String| cluster.members.iter().any(|m| m.client_urls.contains(url));
-    let dead = cluster.endpoints.iter().filter(|endpoint| !belongs_to_member(&endpoint.url));
-    dead.filter_map(|endpoint| {
+/// Warns of configured endpoints that lead to no member, as after the removal of one.
+fn diagnose_etcd_endpoints(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<DoctorFinding> {
+    let dead: Vec<_> = cluster.endpoints_without_member().collect();
+    let live = cluster.endpoints.iter().filter(|endpoint| !dead.contains(endpoint));
+    let live =
+        shell_word(&live.map(|endpoint| endpoint.url.as_str()).collect::<Vec<_>>().join(","));
+    // A learner advertises no URL until it has started, and has its own finding.
+    let has_learner = cluster.members.iter().any(|member| member.learner);
+    let is_awaited = cluster.repair_fault().is_some();
+    let describe = |endpoint: &&QueriedEtcdEndpoint| {
         let why = endpoint.member_id.as_ref().err()?;
-        let text = format!("a configured endpoint leads to no member of this etcd: {why}");
+        let effect = if is_awaited {
+            "; until that is repaired, no machine with a member reboots"
+        } else {
+            ""
+        };
+        let text = format!("a configured endpoint leads to no member of this etcd: {why}{effect}");
+        let authority = endpoint.url.split('/').nth(2)?;
+        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+        let add = (is_awaited && !has_learner && cluster.has_quorum())
+            .then(|| new_member_command(etcdctl, cluster, host, host));
+        let join = format!(
+            "rebootctl join --endpoint {live}  # on each machine, only if no member is to come there"
+        );
         Some(
             finding(FindingCode::EndpointDead, text)
-                .with_commands(["rebootctl config show --origin"]),
+                .with_commands(add)
+                .with_commands(["rebootctl config show --origin".to_owned(), join]),
         )
-    })
-    .collect()
+    };
+    dead.iter().filter_map(describe).collect()
 }
 
-fn etcd_alarm_finding(etcdctl: &str, cluster: &EtcdCluster, raised: &EtcdAlarm) -> DoctorFinding {
+fn etcd_alarm_finding(
+    etcdctl: &Etcdctl,
+    cluster: &EtcdCluster,
+    raised: &EtcdAlarm,
+) -> DoctorFinding {
     let description = cluster.alarm_fault(raised).to_string();
-    let disarm = format!("{etcdctl} alarm disarm");
+    let admin = etcdctl.admin(cluster);
+    let disarm = format!("{admin} alarm disarm");
     match raised.kind.as_str() {
         "NOSPACE" => {
             let text = format!(
@@ -315,20 +362,22 @@ fn etcd_alarm_finding(etcdctl: &str, cluster: &EtcdCluster, raised: &EtcdAlarm) 
                     disarmed, even after space is freed. To prevent this, set ETCD_AUTO_COMPACTION_RETENTION=1h, \
                     and a larger ETCD_QUOTA_BACKEND_BYTES if needed"
             );
-            finding(FindingCode::AlarmNoSpace, text)
-                .with_commands(etcd_compaction_commands(etcdctl))
-                .with_commands([disarm])
+            finding(FindingCode::AlarmNoSpace, text).with_commands(etcd_compaction_commands(
+                etcdctl,
+                cluster,
+                &format!(" && {disarm}"),
+            ))
         }
         "CORRUPT" => {
             let text = format!("{description}: its data differs from that of the other members");
             let remove = format!(
-                "{etcdctl} member remove {:x}  # then add it again with an empty data directory",
+                "{admin} member remove {:x}  # then add it again with an empty data directory",
                 raised.member
             );
             finding(FindingCode::AlarmCorrupt, text).with_commands([remove, disarm])
         }
         _ => finding(FindingCode::Alarm, description)
-            .with_commands([format!("{etcdctl} alarm list"), disarm]),
+            .with_commands([format!("{admin} alarm list"), disarm]),
     }
 }
 
@@ -367,7 +416,7 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
         );
         findings.push(
             finding(FindingCode::VersionsMixed, text)
-                .with_commands(["apt install etcd-server  # on each"]),
+                .with_commands(["apt install etcd-server  # on each, one at a time"]),
         );
     }
     findings
@@ -379,7 +428,7 @@ fn parse_major_minor(version: &str) -> Option<(u64, u64)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-fn diagnose_etcd_database_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFinding> {
+fn diagnose_etcd_database_size(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Option<DoctorFinding> {
     let check_member = |member: &EtcdMember| {
         let status = member.status.as_ref().ok()?;
         let quota = status.db_quota.unwrap_or(DEFAULT_ETCD_QUOTA_BYTES);
@@ -397,29 +446,27 @@ fn diagnose_etcd_database_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<D
         (percent >= 80).then(|| finding(FindingCode::NearlyFull, text))
     };
     let found = cluster.members.iter().find_map(check_member)?;
-    Some(found.with_commands(etcd_compaction_commands(etcdctl)))
+    Some(found.with_commands(etcd_compaction_commands(etcdctl, cluster, "")))
 }
 
-/// Returns the commands that discard old etcd revisions and free their disk space.
-fn etcd_compaction_commands(etcdctl: &str) -> [String; 3] {
-    [
-        format!("{etcdctl} get any -w fields  # shows the \"Revision\""),
-        format!("{etcdctl} compact REVISION"),
-        format!("{etcdctl} defrag --cluster"),
-    ]
+/// Returns the commands that discard old etcd revisions and free their disk space. The last ends with `then`.
+fn etcd_compaction_commands(etcdctl: &Etcdctl, cluster: &EtcdCluster, then: &str) -> Vec<String> {
+    let admin = format!("{} --command-timeout=5m", etcdctl.admin(cluster));
+    let compact = etcdctl
+        .revision_to_compact
+        .map(|revision| format!("{admin} compact --physical {revision}"));
+    compact.into_iter().chain([format!("{admin} defrag --cluster{then}")]).collect()
 }
 
 /// Reports that etcd hides its member list or member status from this user, and suggests running
 /// `doctor` as etcd's root user.
-fn diagnose_restricted_etcd_access(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFinding> {
-    let endpoints: String =
-        cluster.endpoints.iter().flat_map(|endpoint| [" --endpoint ", &endpoint.url]).collect();
-    let certificates = etcdctl_root_auth_options(etcdctl);
-    // There may be no `--user` option to replace, because a client certificate can supply the user
-    // name.
-    let user = if certificates.contains("--user=") { "" } else { " --user=root" };
+fn diagnose_restricted_etcd_access(
+    etcdctl: &Etcdctl,
+    cluster: &EtcdCluster,
+) -> Option<DoctorFinding> {
     let rerun_as_root = format!(
-        "rebootctl doctor{endpoints}{certificates}{user} --password-file FILE  # as etcd's root user, who sees everything"
+        "{}  # with the file that has the password of etcd's root, who sees everything",
+        etcdctl.doctor_as_root()
     );
     if let Some(why) = cluster.member_list_error.as_ref().filter(|_| cluster.has_quorum()) {
         let text = format!(
@@ -438,20 +485,19 @@ fn diagnose_restricted_etcd_access(etcdctl: &str, cluster: &EtcdCluster) -> Opti
     Some(finding(FindingCode::MembersHalfSeen, text).with_commands([rerun_as_root]))
 }
 
-fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFinding> {
-    if cluster.member_list_error.is_some() {
+fn diagnose_etcd_cluster_size(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Option<DoctorFinding> {
+    // During a repair, the learner or the endpoint has a finding that says how to go on.
+    if cluster.member_list_error.is_some() || cluster.repair_fault().is_some() {
         return None;
     }
     let voters = cluster.voters().count();
-    let add_member = || member_add_command(etcdctl, "NAME", "http://HOST:2380");
+    let add_member = || new_member_command(etcdctl, cluster, "NAME", "HOST");
     match voters {
         1 => {
             let text = "etcd has one member: while its machine reboots, no machine can take or release a slot, which is \
                 safe; if its disk is lost, so is the lock (it can be set up again, empty)";
             Some(finding(FindingCode::OneMember, text))
         }
-        // A learner is the third member already, and its own finding says how to promote it.
-        2 if cluster.members.len() > voters => None,
         2 => {
             let text = "etcd has two voting members and needs both: while either machine reboots, no machine can take \
                 or release a slot, which is safe; but if either is permanently lost, so is the quorum. A third \

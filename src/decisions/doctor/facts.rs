@@ -11,6 +11,8 @@ use lockkeeper_fleet::{overview, quorum::EtcdCluster, record::RelayedRecord};
 
 use super::{drains::HalfLinkedDrain, updaters::OtherUpdaters};
 
+use crate::Etcdctl;
+
 /// Everything that `doctor` has observed about this machine and the lock store.
 #[derive(Clone, Debug)]
 pub struct DoctorFacts {
@@ -107,8 +109,7 @@ pub struct DoctorAgentFacts {
 /// The facts that `doctor` has observed about a fleet's lock store.
 #[derive(Clone, Debug)]
 pub struct DoctorLockStoreFacts {
-    /// The `etcdctl` command line for this cluster (`etcdctl --endpoints=…`).
-    pub etcdctl: String,
+    pub etcdctl: Etcdctl,
     /// The options with which `rebootctl` reaches this store (` --endpoint …`); empty on a machine
     /// of the fleet.
     pub rebootctl_options: String,

@@ -7,6 +7,7 @@
 pub use lockkeeper_conditions::findings::FindingSeverity;
 
 pub use self::{
+    etcdctl::{Etcdctl, shell_word},
     facts::{
         DoctorAgentFacts, DoctorFacts, DoctorLockStoreFacts, DoctorMachineFacts, DoctorNodeFacts,
         UpdateStrategyKind,
@@ -22,6 +23,7 @@ pub use self::{
 pub mod drains;
 pub mod duplicates;
 mod etcd;
+mod etcdctl;
 mod facts;
 mod finding;
 mod lock;

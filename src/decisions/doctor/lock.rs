@@ -172,7 +172,7 @@ fn unreporting_node_finding(
     node: &DoctorNodeFacts,
 ) -> DoctorFinding {
     let name = &node.name;
-    let del = |what: &str| format!("{} del {}/{what}/{id}", store.etcdctl, store.prefix);
+    let del = |what: &str| format!("{} del {}/{what}/{id}", store.etcdctl.own(), store.prefix);
     let forget = |when: &str| [format!("{}  # {when}", del("nodes")), del("service")];
     if let Some(new) = find_replacement_node(nodes, id, name) {
         let text = format!(
@@ -217,6 +217,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        Etcdctl,
         FindingSeverity::{self, Note, Trouble, Warning},
         testing::sample_halt,
     };
@@ -262,7 +263,10 @@ mod tests {
             (id.to_owned(), DoctorNodeFacts { name: name.into(), phase: phase.into(), alive })
         });
         DoctorLockStoreFacts {
-            etcdctl: "etcdctl --endpoints=http://192.0.2.1:2379".to_owned(),
+            etcdctl: Etcdctl {
+                endpoints: vec!["http://192.0.2.1:2379".to_owned()],
+                ..Etcdctl::default()
+            },
             rebootctl_options: " --endpoint http://192.0.2.1:2379".to_owned(),
             prefix: "/lockkeeper/v1".to_owned(),
             cluster: Ok(sample_one_member_etcd_cluster()),

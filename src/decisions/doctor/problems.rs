@@ -24,6 +24,12 @@ pub fn add_hub_findings(findings: &mut Vec<DoctorFinding>, warnings: &[HubWarnin
     }));
 }
 
+/// Returns the finding for a `verdict` that comes from no agent.
+#[must_use]
+pub fn warning_finding(verdict: &Verdict) -> Option<DoctorFinding> {
+    Some(verdict_finding(verdict.known_code()?, &verdict.text, None))
+}
+
 /// Returns the finding for a verdict that needs an administrator, but is too minor to be an incident.
 pub(super) fn note_finding(verdict: &Verdict) -> Option<DoctorFinding> {
     let code = verdict.known_code()?;
@@ -116,6 +122,10 @@ pub fn add_incident_findings(
     if incidents.iter().any(|incident| incident.culprits.iter().any(|id| Some(*id) == own)) {
         findings.retain(|found| found.code != FindingCode::MachineWell.code());
     }
+    // The verdict only says to run `doctor`, while the finding has the repair.
+    let has_alarm = findings.iter().any(|found| found.code.starts_with(FindingCode::Alarm.code()));
+    let is_news =
+        |problem: &&Problem<'_>| !has_alarm || problem.verdict != Some(VerdictCode::EtcdAlarm);
     let mut added = Vec::new();
     for incident in incidents {
         let (severity, step) = (severity_of(incident, own), &incident.step);
@@ -125,7 +135,7 @@ pub fn add_incident_findings(
         );
         let told =
             |found| DoctorFinding { severity, commands: commands.clone(), is_told: true, ..found };
-        for problem in incident.problems() {
+        for problem in incident.problems().filter(is_news) {
             let mut is_reported = false;
             for found in findings.iter_mut().filter(|found| is_same_problem(found, problem)) {
                 (found.is_told, is_reported) = (true, true);

@@ -177,7 +177,7 @@ async fn a_dead_member_is_reported_with_commands_to_remove_and_replace_it() {
     let (text, commands) = report.finding("member-silent");
     assert!(text.starts_with("etcd member m2 (id "), "{text}");
     let id = text.split("(id ").nth(1).unwrap().split(')').next().unwrap();
-    let etcdctl = format!("etcdctl --endpoints={}", cluster.endpoints().join(","));
+    let etcdctl = format!("etcdctl --endpoints={}", cluster.endpoints()[..2].join(","));
     assert!(commands[1].starts_with(&format!("{etcdctl} member remove {id} ")), "{commands:?}");
     let peer = format!("http://{}:2380", cluster.address(2));
     let add = format!("{etcdctl} member add m2 --learner --peer-urls={peer} ");
@@ -252,7 +252,7 @@ async fn a_restricted_etcd_is_reported_healthy_with_a_note_on_missing_details() 
         assert_eq!((report.exit_code, report.codes()), (0, expected), "{release:?}");
         if let Some(code) = limitation {
             assert!(
-                report.finding(code).1[0].contains(" --user=root --password-file FILE"),
+                report.finding(code).1[0].contains(" --user=root --password-file root.password"),
                 "{:?}",
                 report.findings()
             );
@@ -293,21 +293,11 @@ async fn a_full_database_is_reported_and_the_suggested_commands_fix_it() {
     assert_eq!(report.exit_code, 6);
     let (text, commands) = report.finding("alarm-no-space");
     assert!(text.starts_with("etcd member m0 has raised the alarm NOSPACE"), "{text}");
-    let etcdctl = format!("etcdctl --endpoints={}", cluster.endpoints()[0]);
-    let verbs = ["get any -w fields", "compact REVISION", "defrag --cluster", "alarm disarm"];
-    for (command, verb) in commands.iter().zip(verbs) {
-        assert!(command.starts_with(&format!("{etcdctl} {verb}")), "{command}");
-    }
-    assert_eq!(commands.len(), verbs.len());
-    let revision = client.get("any", None).await.unwrap().header().unwrap().revision();
-    let compaction = etcd_client::CompactionOptions::new().with_physical();
-    client.compact(revision, Some(compaction)).await.unwrap();
-    client.defragment().await.unwrap();
-    let (act, kind) = (etcd_client::AlarmAction::Deactivate, etcd_client::AlarmType::Nospace);
-    let id = client.status().await.unwrap().header().unwrap().member_id();
-    let mut alarm_options = etcd_client::AlarmOptions::new();
-    alarm_options.with_member(id);
-    client.alarm(act, kind, Some(alarm_options)).await.unwrap();
+    let shell =
+        lockkeeper_host::command::HostCommand::new("/bin/sh").args(["-ec", &commands.join("\n")]);
+    let done = shell.run_unchecked().await.unwrap();
+    assert!(done.status.success(), "{commands:?}: {done:?}");
+    client.put("small", "", None).await.unwrap();
     assert_eq!(doctor(&cluster.endpoints()).await.exit_code, 0);
 }
 

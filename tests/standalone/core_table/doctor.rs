@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockGroupView};
 use lockkeeper_doctor::{
     DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
-    FindingSeverity, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
+    Etcdctl, FindingSeverity, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
     has_trouble,
 };
 use lockkeeper_fleet::quorum::{
@@ -112,7 +112,10 @@ fn facts_with_cluster(cluster: Result<EtcdCluster, String>) -> DoctorFacts {
     DoctorFacts {
         machine: Some(healthy_machine(agent)),
         store: Some(DoctorLockStoreFacts {
-            etcdctl: "etcdctl --endpoints=http://192.0.2.1:2379".to_owned(),
+            etcdctl: Etcdctl {
+                endpoints: vec!["http://192.0.2.1:2379".to_owned()],
+                ..Etcdctl::default()
+            },
             rebootctl_options: String::new(),
             prefix: "/lockkeeper/v1".to_owned(),
             cluster,

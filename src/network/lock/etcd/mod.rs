@@ -72,6 +72,7 @@ mod poll;
 mod predecessor;
 mod quorum;
 pub mod recovery;
+mod repair;
 mod route;
 mod snapshot;
 mod tls;

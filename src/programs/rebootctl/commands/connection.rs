@@ -9,6 +9,7 @@ use lockkeeper_api::{
     error::is_unknown_method,
 };
 use lockkeeper_core::lock::{change::SemaphoreChange, history::LockHistoryEntry};
+use lockkeeper_doctor::shell_word;
 use lockkeeper_fleet::{
     documents::{DOCUMENTS_PER_REQUEST, DocumentId},
     fixes::FixDocuments,
@@ -70,7 +71,13 @@ impl LockConnection {
             Self::Store(store) => {
                 let groups = match group {
                     Some(group) => vec![group.to_owned()],
-                    None => store.group_names().await?,
+                    // A group has no lock until its first machine takes a slot.
+                    None => Box::pin(store.read_fleet())
+                        .await?
+                        .group_names()
+                        .into_iter()
+                        .map(str::to_owned)
+                        .collect(),
                 };
                 let views = store.view_groups(&groups).await?;
                 let holders = store.holder_activities(&views).await?;
@@ -285,27 +292,16 @@ pub fn build_etcd_access(
 
 /// Formats `access` as `rebootctl` options, for use in suggested commands.
 pub fn format_etcd_options(access: &EtcdConnectionSettings) -> String {
-    let endpoints = access.endpoints.iter().flat_map(|url| [" --endpoint ", url]);
-    endpoints.map(str::to_owned).chain(format_etcd_credential_options(access, ' ')).collect()
-}
-
-/// Formats the certificate and user options, which have the same names in `rebootctl` and
-/// `etcdctl`. `separator` goes between an option and its value.
-pub(crate) fn format_etcd_credential_options(
-    access: &EtcdConnectionSettings,
-    separator: char,
-) -> impl Iterator<Item = String> {
     let path = |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string());
-    let options = [
+    let endpoints = access.endpoints.iter().map(|url| ("endpoint", Some(url.clone())));
+    let options = endpoints.chain([
         ("cacert", path(&access.ca_file)),
         ("cert", path(&access.cert_file)),
         ("key", path(&access.key_file)),
         ("user", access.user.clone()),
         ("password-file", path(&access.password_file)),
-    ];
-    options
-        .into_iter()
-        .filter_map(move |(name, value)| Some(format!(" --{name}{separator}{}", value?)))
+    ]);
+    options.filter_map(|(name, value)| Some(format!(" --{name} {}", shell_word(&value?)))).collect()
 }
 
 /// Fetches the local agent's status.

@@ -1,7 +1,13 @@
 //! `rebootctl doctor`: gathers facts about this machine, the lock and etcd.
 //! `lockkeeper_doctor` turns them into findings.
 
-use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use lockkeeper_api::agent::{AgentStatusDoc, ControlProxy, StatusProxy};
 use lockkeeper_boot::passphrase::find_volume_with_passphrase;
@@ -17,10 +23,13 @@ use lockkeeper_core::{
 };
 use lockkeeper_doctor::{
     DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
-    DoctorNodeFacts, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
+    DoctorNodeFacts, Etcdctl, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
     duplicates, has_trouble, messages, problems,
 };
-use lockkeeper_fleet::{incidents::find_incidents, problems::DEFAULT_UNCHECKED_AFTER};
+use lockkeeper_fleet::{
+    certificates::expiry_verdict, incidents::find_incidents, problems::DEFAULT_UNCHECKED_AFTER,
+    quorum::EtcdCluster,
+};
 use lockkeeper_host::{
     accounts::UnixCredentials,
     clock,
@@ -44,8 +53,7 @@ use serde::Serialize;
 use super::{
     agent::fetch_own_machine,
     connection::{
-        LockConnection, etcd_access_from_target, fetch_local_agent_status,
-        format_etcd_credential_options, format_etcd_options,
+        LockConnection, etcd_access_from_target, fetch_local_agent_status, format_etcd_options,
     },
     hooks,
 };
@@ -94,6 +102,10 @@ pub async fn run_doctor_command(
     let connection = LockConnection::from_target(target);
     if facts.machine.is_some() && connection.has_no_notifications().await {
         messages::add_no_messages_finding(&mut findings);
+    }
+    if let LockConnection::Store(store) = &connection {
+        let expiry = expiry_verdict(store.certificates(&[]).await, clock::wall_clock_now());
+        findings.extend(expiry.as_ref().and_then(problems::warning_finding));
     }
     let mut fleet = None;
     if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok()) {
@@ -284,14 +296,6 @@ async fn configured_lock_store_facts(settings: &Settings) -> DoctorLockStoreFact
     lock.gather_facts(&LockStore::Etcd(store)).await
 }
 
-/// Returns an `etcdctl` command line for the etcd in `access`. The password file is omitted,
-/// because `etcdctl` prompts for the password.
-fn etcdctl_command(access: &EtcdConnectionSettings) -> String {
-    let without_password = EtcdConnectionSettings { password_file: None, ..access.clone() };
-    let start = format!("etcdctl --endpoints={}", access.endpoints.join(","));
-    std::iter::once(start).chain(format_etcd_credential_options(&without_password, '=')).collect()
-}
-
 /// The lock that `doctor` examines, with the options to repeat in the commands that it suggests.
 struct LockUnderDiagnosis<'a> {
     access: &'a EtcdConnectionSettings,
@@ -316,13 +320,43 @@ impl LockUnderDiagnosis<'_> {
             known = read_node_facts(store, groups.values().flatten()).await;
         }
         DoctorLockStoreFacts {
-            etcdctl: etcdctl_command(self.access),
+            etcdctl: self
+                .describe_etcdctl(store, cluster.as_ref().is_ok_and(EtcdCluster::has_quorum))
+                .await,
             rebootctl_options: self.cli_options,
             prefix: self.prefix.trim_end_matches('/').to_owned(),
             cluster,
             groups,
             nodes: known,
         }
+    }
+
+    async fn describe_etcdctl(&self, store: &LockStore, has_quorum: bool) -> Etcdctl {
+        let EtcdConnectionSettings {
+            endpoints,
+            ca_file,
+            cert_file,
+            key_file,
+            user,
+            password_file,
+            ..
+        } = self.access;
+        let text = |file: &Option<PathBuf>| Some(file.as_ref()?.display().to_string());
+        let files = [("cacert", ca_file), ("cert", cert_file), ("key", key_file)];
+        let mut etcdctl = Etcdctl {
+            endpoints: endpoints.clone(),
+            tls_files: files
+                .into_iter()
+                .filter_map(|(name, file)| Some((name, text(file)?)))
+                .collect(),
+            login: user.clone().zip(text(password_file)),
+            ..Etcdctl::default()
+        };
+        if let (LockStore::Etcd(etcd), true) = (store, has_quorum) {
+            etcdctl.needs_root = Box::pin(etcd.is_without_root()).await;
+            etcdctl.revision_to_compact = Box::pin(etcd.revision_to_compact()).await;
+        }
+        etcdctl
     }
 
     /// Reads each lock group separately, so that an unreadable group does not hide the others.
@@ -485,10 +519,6 @@ mod tests {
         assert_eq!(
             format_etcd_options(&access),
             " --endpoint https://192.0.2.1:2379 --cacert /ca --user alice --password-file /pw"
-        );
-        assert_eq!(
-            etcdctl_command(&access),
-            "etcdctl --endpoints=https://192.0.2.1:2379 --cacert=/ca --user=alice"
         );
     }
 }
