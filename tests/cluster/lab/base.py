@@ -70,10 +70,11 @@ PACKAGES = {
 FROM_DEBIAN_12 = {"jammy": ["etcd-client", "etcd-server"]}
 # A kind of base that is named after what it is for, and the Debian it is of.
 SUITES = {"provisioning": "bookworm", "provisioning-13": "trixie", "pacemaker": "bookworm", "snaps": "trixie"}
-SUITES["clusters"] = "bookworm"
 # Neither etcd nor openssl, in the release of the other nodes.
 SUITES["bare"] = SUITE
 PACKAGES["bare"] = "adduser apt dbus gpgv iproute2 libpam-systemd netbase openssh-server procps systemd systemd-sysv tzdata"
+SUITES |= {"clusters": "bookworm", "clusters-13": "trixie", "clusters-testing": "testing"}
+PACKAGES["clusters-13"] = PACKAGES["clusters-testing"] = f"{PACKAGES['clusters']} valkey-sentinel valkey-server"
 PACKAGES["testing"] = PACKAGES["trixie"]
 PACKAGES["provisioning-13"] = PACKAGES["provisioning"]
 

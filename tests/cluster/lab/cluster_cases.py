@@ -7,7 +7,8 @@ import re
 import tempfile
 from pathlib import Path
 
-from . import archives, real_packages
+from . import archives, base, real_packages
+from .cases import Case, run_cases
 from .clusters import PASSWORD, Cluster
 from .fleet import on
 from .manual import Page
@@ -19,15 +20,11 @@ from .wait import until
 ROUND = 600
 
 
-def run_all(cluster: Cluster) -> None:
-    for case in (
-        hook_is_suggested,
-        update_waits_for_a_stopped_member,
-        update_waits_for_a_member_that_is_behind,
-        power_fails_in_the_hand_over,
-    ):
-        cluster.lab.say(case.__name__.replace("_", " "))
-        case(cluster)
+def run_all(cluster: Cluster, *own_cases: Case) -> None:
+    """Enables the hook, and runs the common cases and then these."""
+    hook_is_suggested(cluster)
+    common = (update_waits_for_a_stopped_member, update_waits_for_a_member_that_is_behind, power_fails_in_the_hand_over)
+    run_cases(cluster.lab, (*common, *own_cases), lambda case: case(cluster))
     for node in cluster.nodes:
         assert PASSWORD not in node.journal("-u", "lockkeeper*")
 
@@ -51,7 +48,7 @@ def update_waits_for_a_stopped_member(cluster: Cluster) -> None:
     lab, leader = cluster.lab, cluster.leader()
     stopped = next(node for node in reversed(cluster.nodes) if node is not leader)
     with tempfile.TemporaryDirectory() as work:
-        debs = [real_packages.Deb.read(archives.download("bookworm", name, Path(work))) for name in cluster.packages]
+        debs = [real_packages.Deb.read(archives.download(base.SUITES[cluster.base], name, Path(work))) for name in cluster.packages]
         for file in real_packages.raise_versions(debs, Path(work)):
             lab.repo.add(file)
     with cluster.writing() as writes:

@@ -1,4 +1,4 @@
-"""Patroni, Galera, RabbitMQ and Redis with Sentinel on three nodes, from Debian's packages, with a client that writes."""
+"""Patroni, Galera, RabbitMQ, and Redis or Valkey with Sentinel on three nodes, from Debian's packages, with a client that writes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from . import etcd
+from . import base, etcd
 from .fleet import Lab, each
 from .node import Node
 from .repo import Kind
@@ -19,7 +19,8 @@ from .wait import until
 # With characters that a hook has to pass on unchanged. Sentinel cannot store a space or a quote.
 PASSWORD = "lab$secret#1"
 UNITS = {"epmd.socket", "epmd.service", "mariadb.service", "patroni.service", "postgresql.service", "rabbitmq-server.service"}
-UNITS |= {"redis-sentinel.service", "redis-server.service"}
+UNITS |= {"redis-sentinel.service", "redis-server.service", "valkey-sentinel.service", "valkey-server.service"}
+BASE = {"trixie": "clusters-13", "testing": "clusters-testing"}.get(base.SUITE, "clusters")
 # A node boots within a second, which would hide a cluster's timeouts.
 FIRMWARE = """[Unit]
 DefaultDependencies=no
@@ -49,11 +50,12 @@ class Cluster:
     units: tuple[str, ...]
     # An update of these restarts the member.
     packages: tuple[str, ...]
+    base = BASE
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        self.nodes = [lab.node(f"db-{number}", "clusters") for number in (1, 2, 3)]
-        self.client = lab.node("client", "clusters", fresh=True)
+        self.nodes = [lab.node(f"db-{number}", self.base) for number in (1, 2, 3)]
+        self.client = lab.node("client", self.base, fresh=True)
         etcd.no_member(self.client)
         self.client.write("/root/client.py", Path(__file__).with_name("cluster_client.py").read_bytes())
         self.client.write("/root/password", PASSWORD)
@@ -161,10 +163,14 @@ def runs(node: Node, pattern: str) -> bool:
     return False
 
 
+def find_postgres_programs(node: Node) -> str:
+    return node.script("echo /usr/lib/postgresql/*/bin").strip()
+
+
 class Patroni(Cluster):
     hook, units, packages = "patroni", ("patroni.service",), ("patroni",)
     CONFIG = "/etc/patroni/config.yml"
-    DATA = "/var/lib/postgresql/15/shop"
+    DATA = "/var/lib/postgresql/shop"
 
     def join(self, node: Node) -> None:
         login = {"password": PASSWORD}
@@ -182,7 +188,7 @@ class Patroni(Cluster):
                 "listen": "0.0.0.0:5432",
                 "connect_address": f"{node.address}:5432",
                 "data_dir": self.DATA,
-                "bin_dir": "/usr/lib/postgresql/15/bin",
+                "bin_dir": find_postgres_programs(node),
                 "authentication": {"superuser": {"username": "postgres", **login}, "replication": {"username": "replicator", **login}},
                 "pg_hba": ["local all all peer", "host all all all scram-sha-256", "host replication all all scram-sha-256"],
             },
@@ -301,42 +307,48 @@ class RabbitMq(Cluster):
 
 
 class RedisSentinel(Cluster):
+    # Its programs, account and directories have this name.
+    product = "redis"
     hook, units = "redis-sentinel", ("redis-server.service", "redis-sentinel.service")
     packages = ("redis-sentinel", "redis-server", "redis-tools")
+
+    @property
+    def config(self) -> str:
+        return f"/etc/{self.product}/{self.product}.conf"
 
     def join(self, node: Node) -> None:
         first, quoted = self.nodes[0], json.dumps(PASSWORD)
         follow = "" if node is first else f"replicaof {first.address} 6379\n"
-        redis = f"{node.read('/etc/redis/redis.conf')}bind * -::*\nrequirepass {quoted}\nmasterauth {quoted}\n{follow}"
-        sentinel = f"dir /var/lib/redis\nsentinel monitor shop {first.address} 6379 2\nsentinel auth-pass shop {quoted}\n"
-        node.write("/etc/redis/redis.conf", redis, 0o640)
-        node.write("/etc/redis/sentinel.conf", sentinel, 0o640)
+        redis = f"{node.read(self.config)}bind * -::*\nrequirepass {quoted}\nmasterauth {quoted}\n{follow}"
+        sentinel = f"dir /var/lib/{self.product}\nsentinel monitor shop {first.address} 6379 2\nsentinel auth-pass shop {quoted}\n"
+        node.write(self.config, redis, 0o640)
+        node.write(f"/etc/{self.product}/sentinel.conf", sentinel, 0o640)
         node.write("/root/password", PASSWORD)
         node.run("systemctl", "start", *self.units)
 
     def redis(self, node: Node, command: str) -> str:
-        return node.script(f"REDISCLI_AUTH=$(cat /root/password) redis-cli {command}")
+        return node.script(f"REDISCLI_AUTH=$(cat /root/password) {self.product}-cli {command}")
 
     def leads(self, node: Node) -> bool:
         return self.redis(node, "role").startswith("master")
 
     def hand_over_by_hand(self, node: Node) -> None:
         node.script(f"""
-            redis() {{ REDISCLI_AUTH=$(cat /root/password) redis-cli "$@"; }}
-            master() {{ redis-cli -p 26379 sentinel get-master-addr-by-name shop | head -n 1; }}
+            redis() {{ REDISCLI_AUTH=$(cat /root/password) {self.product}-cli "$@"; }}
+            master() {{ {self.product}-cli -p 26379 sentinel get-master-addr-by-name shop | head -n 1; }}
             redis client pause 30000 write
-            redis-cli -p 26379 sentinel failover shop
+            {self.product}-cli -p 26379 sentinel failover shop
             while [ "$(master)" = {node.address} ]; do sleep 0.05; done
             redis replicaof "$(master)" 6379; redis client kill type normal; redis client unpause
         """)
 
     def is_handing_over(self, node: Node) -> bool:
         """Another server has been promoted."""
-        return any("MASTER MODE enabled" in self._new_log(other) for other in self.nodes if other is not node)
+        return any(re.search("(MASTER|PRIMARY) MODE enabled", self._new_log(other)) for other in self.nodes if other is not node)
 
     def _new_log(self, node: Node) -> str:
-        log = node.read("/var/log/redis/redis-server.log") or ""
-        return log[max(log.rfind("REPLICAOF"), log.rfind("Connecting to MASTER"), 0) :]
+        log = node.read(f"/var/log/{self.product}/{self.product}-server.log") or ""
+        return log[max(log.rfind("REPLICAOF"), log.rfind("Connecting to MASTER"), log.rfind("Connecting to PRIMARY"), 0) :]
 
     @contextlib.contextmanager
     def behind(self, node: Node) -> Iterator[str]:
@@ -350,7 +362,14 @@ class RedisSentinel(Cluster):
 
     def _set_down_after(self, milliseconds: int) -> None:
         for node in self.nodes:
-            node.script(f"redis-cli -p 26379 sentinel set shop down-after-milliseconds {milliseconds}")
+            node.script(f"{self.product}-cli -p 26379 sentinel set shop down-after-milliseconds {milliseconds}")
+
+
+class ValkeySentinel(RedisSentinel):
+    product, units = "valkey", ("valkey-server.service", "valkey-sentinel.service")
+    packages = ("valkey-sentinel", "valkey-server", "valkey-tools")
+    # Debian 12 has no Valkey.
+    base = "clusters-13" if BASE == "clusters" else BASE
 
 
 CLUSTERS = {kind.hook: kind for kind in (Patroni, Galera, RabbitMq, RedisSentinel)}

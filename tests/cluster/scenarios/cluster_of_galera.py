@@ -9,11 +9,7 @@ from lab.fleet import Lab
 
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
-    cluster = Galera(lab)
-    cluster_cases.run_all(cluster)
-    desync_outlasts_a_restart(cluster)
-    log_file_tells_of_the_others(cluster)
-    own_settings_are_respected(cluster)
+    cluster_cases.run_all(Galera(lab), desync_outlasts_a_restart, log_file_tells_of_the_others, own_settings_are_respected)
 
 
 def desync_outlasts_a_restart(cluster: Galera) -> None:

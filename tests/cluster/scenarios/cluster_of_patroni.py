@@ -11,10 +11,7 @@ from lab.wait import until
 @manual.types_its_pages
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
-    cluster = Patroni(lab)
-    cluster_cases.run_all(cluster)
-    settings_of_the_switchover_are_respected(cluster)
-    stored_states_are_not_trusted(cluster)
+    cluster_cases.run_all(Patroni(lab), settings_of_the_switchover_are_respected, stored_states_are_not_trusted)
 
 
 def settings_of_the_switchover_are_respected(cluster: Patroni) -> None:

@@ -9,11 +9,7 @@ from lab.fleet import Lab
 
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
-    cluster = RabbitMq(lab)
-    cluster_cases.run_all(cluster)
-    node_that_serves_in_part_is_named(cluster)
-    lag_of_each_kind_is_found(cluster)
-    administrators_work_is_respected(cluster)
+    cluster_cases.run_all(RabbitMq(lab), node_that_serves_in_part_is_named, lag_of_each_kind_is_found, administrators_work_is_respected)
 
 
 def node_that_serves_in_part_is_named(cluster: RabbitMq) -> None:

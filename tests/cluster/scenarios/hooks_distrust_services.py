@@ -8,7 +8,7 @@ import json
 
 from lab import etcd
 from lab.cases import run_cases
-from lab.clusters import UNITS
+from lab.clusters import BASE, UNITS, find_postgres_programs
 from lab.fleet import Lab
 from lab.node import Node
 from lab.wait import until
@@ -24,8 +24,9 @@ VENV = "/opt/patroni"
 PATRONI = f"{VENV}/bin/python3 /usr/bin/patroni /etc/patroni/config.yml"
 
 
-def scenario(lab: Lab) -> None:
-    node = lab.node("db-1", "clusters")
+def boot(lab: Lab) -> Node:
+    """Boots a node that has all the clusters' programs, and runs none of them."""
+    node = lab.node("db-1", BASE)
     etcd.member(node, [node])
     node.write("/etc/hosts", f"127.0.0.1 localhost {node.name}\n")
     for unit in UNITS:
@@ -35,6 +36,11 @@ def scenario(lab: Lab) -> None:
     node.write(SETTINGS, f"OTHER_LAB={TOKEN}\nPATRONI_LAB=1\nRABBITMQ_LAB=1\nREDISCLI_LAB=1\n", 0o600)
     node.start()
     node.wait_up(120)
+    return node
+
+
+def scenario(lab: Lab) -> None:
+    node = boot(lab)
     cases = [
         patroni_names_a_program,
         patroni_in_a_virtualenv,
@@ -106,8 +112,8 @@ def start_patroni(node: Node, command: str = PATRONI, settings: str = "") -> Non
         "postgresql": {
             "listen": "127.0.0.1:5432",
             "connect_address": f"{node.address}:5432",
-            "data_dir": "/var/lib/postgresql/15/shop",
-            "bin_dir": "/usr/lib/postgresql/15/bin",
+            "data_dir": "/var/lib/postgresql/shop",
+            "bin_dir": find_postgres_programs(node),
             "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
         },
     }
