@@ -24,6 +24,8 @@ check_cluster() { fail "the hook $hook has no check_cluster"; }
 hand_over() { :; }
 # Takes back what `hand_over` has set.
 undo() { :; }
+# Removes secrets and boilerplate from the error that `or_fail` shows.
+filter_error() { cat; }
 
 # Like `fail`, for a member that does not serve and is not on its way. Interrupting it does no harm.
 broken() {
@@ -31,9 +33,20 @@ broken() {
     exit "$BROKEN"
 }
 
+# WHAT COMMAND...: runs it without `set -e`. If it fails, fails with WHAT and the start of its standard error. That is
+# one short line, because lockkeeper quotes only the end of a hook's output.
+or_fail() {
+    what=$1
+    shift
+    { error=$("$@" 2>&1 >&3 3>&-) && return 0; } 3>&1
+    code=$?
+    error=$(printf '%s\n' "$error" | filter_error | tr -s '[:space:]' ' ' | sed 's/^ //; s/ $//' | cut -c -200)
+    fail "$what: ${error:-exit status $code}"
+}
+
 # UNIT PROPERTY
 property() {
-    systemctl show --value --property="$2" "$1"
+    or_fail "cannot ask systemd about $1" systemctl show --value --property="$2" "$1"
 }
 
 # UNIT: prints its account as USER:GROUP. A unit without User= may give up root by itself.
@@ -61,7 +74,18 @@ run_as() (
 
 # PATTERN...: prints the units that run, start or have failed.
 list_units() {
-    systemctl list-units --plain --no-legend --full --state=active,activating,reloading,failed "$@" | awk '{ print $1 }'
+    rows=$(or_fail "cannot list the units" systemctl list-units --plain --no-legend --full --state=active,activating,reloading,failed "$@") || exit
+    printf '%s\n' "$rows" | awk '{ print $1 }'
+}
+
+# Prints the unit that should run, for when none does.
+find_expected_unit() {
+    for name in $services; do
+        case $name in *'*'*) continue ;; esac
+        enabled=$(property "$name" UnitFileState)
+        [ "$enabled" != enabled ] || { echo "$name" && return; }
+    done
+    echo "${services%% *}"
 }
 
 # UNIT: whether the next step restarts it.
@@ -75,7 +99,8 @@ will_restart() {
 # UNIT: prints the path of a file for notes on what `hand_over` has set. A restart of the unit ends both.
 mark_of() {
     mkdir -p "$marks"
-    echo "$marks/$(property "$1" InvocationID).$hook"
+    invocation=$(property "$1" InvocationID) || exit
+    echo "$marks/$invocation.$hook"
 }
 
 # SECONDS PAUSE COMMAND...: repeats it while it fails, and sets $status and $said.
@@ -104,7 +129,8 @@ require() {
 require_known_members() {
     known=${state%/*}/$unit.members
     mkdir -p "${known%/*}"
-    all=$({ [ ! -e "$known" ] || cat "$known"; printf '%s\n' "$1"; } | grep . | sort -u)
+    seen=$([ ! -e "$known" ] || cat "$known")
+    all=$(printf '%s\n' "$seen" "$1" | grep . | sort -u)
     if ! printf '%s\n' "$all" | cmp -s - "$known"; then
         printf '%s\n' "$all" > "$known.new"
         sync "$known.new"
@@ -116,7 +142,8 @@ require_known_members() {
 }
 
 is_up() {
-    case $(property "$unit" SubState) in
+    substate=$(property "$unit" SubState) || exit
+    case $substate in
     running | active | reload* | start*) return 0 ;;
     esac
     return 1
@@ -178,6 +205,7 @@ main() {
     [ "$(id -u)" = 0 ] || fail "only root can ask the cluster"
     # shellcheck disable=SC2086 # these are several
     units=$(list_units $services)
+    [ -n "$units" ] || units=$(find_expected_unit)
     is_repair=false
     case ${1:-} in
     detect)
@@ -187,7 +215,7 @@ main() {
         exit 1
         ;;
     check)
-        for unit in ${units:-${services%% *}}; do
+        for unit in $units; do
             await 0 0 require_may_go 0
             [ "$status" = 0 ] || fail "This machine would wait now: $said"
         done
@@ -202,7 +230,7 @@ main() {
         if [ -e "$state" ] || grep -q '^  "rollback": true'; then
             is_repair=true
         fi
-        for unit in ${units:-${services%% *}}; do
+        for unit in $units; do
             run_for_unit "$point"
         done
         [ "$point" != in-service ] || rm -f "$state"

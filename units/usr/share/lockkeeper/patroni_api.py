@@ -26,6 +26,20 @@ class Refusal(Exception):
     """Says why this member may not go."""
 
 
+def describe_safely(error: Exception) -> str:
+    """Leaves out the text of a parser's error, which may quote a password."""
+    if isinstance(error, OSError):
+        return str(error)
+    mark = getattr(error, "problem_mark", None)
+    return type(error).__name__ + (f" in line {mark.line + 1} of {mark.name}" if mark else "")
+
+
+def find_cause(error: BaseException) -> BaseException:
+    """urllib3 wraps the error of the socket in two of its own."""
+    inner = error.__cause__ or error.__context__
+    return find_cause(inner) if inner else error
+
+
 class Api:
     """The API, with the configuration of the Patroni that has this PID."""
 
@@ -37,23 +51,25 @@ class Api:
             # The first two are the interpreter and the program.
             config = Config(arguments[-1] if len(arguments) > 2 else "")
             self.name, own = config["name"], config["restapi"]
-        except Exception:  # its text may quote a password
-            raise Refusal("Patroni's configuration cannot be read; it would not start again") from None
+        except Exception as error:
+            raise Refusal(f"Patroni's configuration cannot be read, so it would not start again: {describe_safely(error)}") from None
         self.url = f"{'https' if own.get('certfile') else 'http'}://{own.get('connect_address') or own['listen']}"
         # Like Patroni itself between its members.
         self._client = PatroniRequest(config, True)
 
-    def request(self, method: str, url: str, body: Document | None = None, seconds: int = 10) -> str:
+    def request(self, method: str, url: str, body: Document | None = None, seconds: int = 10) -> tuple[int, str]:
         try:
-            return self._client.request(method, url, body, timeout=seconds, retries=0).data.decode()
-        except Exception:  # urllib3's and ssl's
-            raise Refusal(f"Patroni does not answer at {url}") from None
+            response = self._client.request(method, url, body, timeout=seconds, retries=0)
+            return response.status, response.data.decode()
+        except Exception as error:  # urllib3's and ssl's
+            raise Refusal(f"Patroni does not answer at {url}: {find_cause(error)}") from None
 
     def get(self, url: str) -> Document:
+        status, text = self.request("GET", url)
         try:
-            return json.loads(self.request("GET", url))
+            return json.loads(text)
         except ValueError:
-            raise Refusal(f"Patroni has no answer at {url}") from None
+            raise Refusal(f"{url} answers with HTTP status {status}, and no JSON") from None
 
     def cluster(self) -> Document:
         return self.get(f"{self.url}/cluster")
@@ -125,7 +141,7 @@ def require_position(api: Api, replica: Document, target: int) -> None:
 def hand_over(api: Api) -> None:
     if leader_of(api.cluster())["name"] != api.name:
         return
-    answer = api.request("POST", f"{api.url}/switchover", {"leader": api.name}, 90)
+    _, answer = api.request("POST", f"{api.url}/switchover", {"leader": api.name}, 90)
 
     def require_other_leader() -> None:
         if leader_of(api.cluster())["name"] == api.name:
