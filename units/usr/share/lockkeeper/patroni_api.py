@@ -8,6 +8,7 @@ stored, and calls a replica running even if it does not stream.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
@@ -18,6 +19,7 @@ from typing import Any
 
 from patroni.config import Config
 from patroni.request import PatroniRequest
+from patroni.utils import parse_bool, parse_int
 
 Document = dict[str, Any]
 
@@ -93,14 +95,26 @@ def leader_of(cluster: Document) -> Document:
     raise Refusal("the cluster has no leader")
 
 
-def position(status: Document) -> int:
+def position(name: str, status: Document) -> int:
     xlog = status.get("xlog", {})
-    return xlog.get("location") or xlog.get("replayed_location") or 0
+    location = xlog.get("location") or xlog.get("replayed_location")
+    if not location:
+        raise Refusal(f"{name} does not report its position in the WAL")
+    return location
+
+
+def is_allowed(member: Document, veto_tag: str, priority_tag: str) -> bool:
+    tags = member.get("tags", {})
+    priority = parse_int(tags.get(priority_tag))
+    return not tags.get(veto_tag) and (priority is None or priority > 0)
 
 
 def may_lead(member: Document) -> bool:
-    tags = member.get("tags", {})
-    return not tags.get("nofailover") and tags.get("failover_priority") != 0
+    return is_allowed(member, "nofailover", "failover_priority")
+
+
+def may_be_synchronous(member: Document) -> bool:
+    return is_allowed(member, "nosync", "sync_priority")
 
 
 def check(api: Api) -> None:
@@ -109,8 +123,9 @@ def check(api: Api) -> None:
         raise Refusal("Patroni is paused")
     if "scheduled_switchover" in cluster:
         raise Refusal(f"a switchover is scheduled for {cluster['scheduled_switchover']['at']}")
-    last_seen = api.get(f"{api.url}/patroni").get("dcs_last_seen", time.time())
-    if time.time() - last_seen > api.get(f"{api.url}/config").get("ttl", 30):
+    last_seen = api.get(f"{api.url}/patroni")["dcs_last_seen"]
+    config = api.get(f"{api.url}/config")
+    if time.time() - last_seen > config.get("ttl", 30):
         raise Refusal("Patroni cannot reach its configuration store")
     leader = leader_of(cluster)
     replicas = [member for member in cluster["members"] if member is not leader]
@@ -121,18 +136,45 @@ def check(api: Api) -> None:
     if statuses[leader["name"]]["role"] == "replica":
         raise Refusal(f"the leader {leader['name']} takes no writes")
     streams = [stream for status in statuses.values() for stream in status.get("replication", [])]
+    target = position(leader["name"], statuses[leader["name"]])
     for replica in replicas:
         # One that may never lead may be delayed on purpose.
         if may_lead(replica):
-            patiently(3, lambda replica=replica: require_position(api, replica, position(statuses[leader["name"]])))
+            patiently(3, lambda replica=replica: require_position(api, replica, target))
         if not any(stream["application_name"] == replica["name"] and stream["state"] == "streaming" for stream in streams):
             raise Refusal(f"{replica['name']} is not streaming")
-    if leader["name"] == api.name and not any(map(may_lead, replicas)):
+    mode = str(config.get("synchronous_mode")).lower()
+    # A standby cluster takes no writes, and ignores the mode.
+    is_synchronous = leader["role"] == "leader" and (mode == "quorum" or parse_bool(mode))
+    candidates = [replica for replica in replicas if may_lead(replica) and (not is_synchronous or may_be_synchronous(replica))]
+    if leader["name"] == api.name and not candidates:
         raise Refusal(f"no replica may take over from {api.name}")
+    if is_synchronous and parse_bool(config.get("synchronous_mode_strict")):
+        require_spare_standby(api, leader, replicas, target)
+
+
+def require_spare_standby(api: Api, leader: Document, replicas: list[Document], target: int) -> None:
+    """In strict mode, a commit waits for a standby. One is enough: Patroni lowers synchronous_node_count to those that are up."""
+    is_leader = leader["name"] == api.name
+    # A replica that streams from one of these is not connected to the next leader.
+    relays = {api.name, *(replica["name"] for replica in replicas)}
+    standbys = []
+    for replica in replicas:
+        if replica["name"] != api.name and may_be_synchronous(replica) and replica.get("tags", {}).get("replicatefrom") not in relays:
+            # A replica that may never lead has not been checked yet. Commits would wait for its lag.
+            with contextlib.suppress(Refusal):
+                patiently(3, lambda replica=replica: require_position(api, replica, target))
+                standbys.append(replica)
+    # One of them would replace this leader.
+    if len(standbys) < (2 if is_leader else 1):
+        raise Refusal(
+            f"writes would stop without {api.name}: synchronous_mode_strict needs a standby, and none would be left. "
+            "Add a replica that keeps up and has no tag nosync or replicatefrom, or turn that mode off with patronictl edit-config"
+        )
 
 
 def require_position(api: Api, replica: Document, target: int) -> None:
-    lag = target - position(api.get(replica["api_url"]))
+    lag = target - position(replica["name"], api.get(replica["api_url"]))
     if lag > 0:
         amount = f"{lag // 10**6} MB" if lag >= 10**6 else f"{lag} bytes"
         raise Refusal(f"{replica['name']} is {amount} behind")
