@@ -229,6 +229,9 @@ test-next: needs-test-system $(DEB)
 	$(SUDO_WITH_PATH) scripts/test-packages-on testing --skip interruptions --skip snapshots
 	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
 NEXT := newest_docker ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
+# The cluster hooks rely on their products' internals.
+NEXT += hooks_show_errors hooks_distrust_services patroni_in_strict_mode copy_is_not_interrupted
+NEXT += cluster_of_galera cluster_of_patroni cluster_of_rabbitmq cluster_of_redis cluster_of_valkey
 
 ## test-oldest: some scenarios on Debian 11, which is older than the oldest supported Ubuntu
 test-oldest: needs-lab $(DEB)
