@@ -37,7 +37,8 @@ def configuration_is_read_as_redis_does(cluster: RedisSentinel) -> None:
     """With its rights, with its includes, and with keys in any case."""
     node, main, included = cluster.nodes[0], cluster.config, f"/etc/{cluster.product}/secret.conf"
     before = node.read(main)
-    node.script(f"sed -i -E '/^(requirepass|masterauth|primaryauth)/d; $a INCLUDE /etc/{cluster.product}/secret*.conf' {main}")
+    node.script(f"sed -i -E '/^(requirepass|masterauth|primaryauth)/d' {main}")
+    node.script(f"echo 'INCLUDE /etc/{cluster.product}/secret*.conf' >> {main}")
     for key in ("REQUIREPASS", "masterauth", *(["primaryauth"] if cluster.product == "valkey" else [])):
         node.write(included, f"{key} {json.dumps(PASSWORD)}\n")
         assert not (said := cluster.objection(node)), said
