@@ -335,7 +335,7 @@ def renew_too_late(site: Site) -> None:
     assert shell(site.nodes["web-1"], f"etcdctl --endpoints={ENDPOINTS} {AS_MACHINE} get /lockkeeper/v1/test").returncode
     site.nodes["web-1"].script(f"{SETUP} renew")
     for node in members(site):
-        assert "has expired" in node.script(f"{SETUP} renew {site.fetch(node)}")
+        assert "has expired" in node.script(f"{SETUP} renew {site.fetch(node)}", timeout=45 * PATIENCE)
     for node in members(site):
         until(f"{node.name} is healthy", lambda node=node: not shell(node, "systemctl is-active etcd").returncode, 30)
     assert sorted(site.voters()) == MEMBERS
