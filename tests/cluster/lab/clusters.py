@@ -75,7 +75,8 @@ class Cluster:
         lab.install(self.nodes, ["lockkeeper", *PACKAGES])
         for node in self.nodes:
             self.join(node)
-            node.run("systemctl", "enable", *self.units)
+            # The Sentinels of Redis and Valkey have the same alias.
+            node.run("systemctl", "enable", "--force", *self.units)
             node.write("/lib/systemd/system/lab-firmware.service", FIRMWARE)
             node.wants("sysinit.target", "lab-firmware.service")
         self.wait_well()
