@@ -73,12 +73,16 @@ finding_codes! {
     MemberUnstarted = "member-unstarted", Trouble;
     /// A member responds, but is not healthy: it sees no leader, or is far behind the others.
     MemberIll = "member-ill", Trouble;
-    /// A member has no vote yet. You can promote it.
+    /// A member has no vote yet. You can promote it. It is trouble if machines wait for that.
     Learner = "learner", Note;
-    /// A learner does not respond, or is not healthy.
+    /// A learner does not respond, or is not healthy. It is trouble if machines wait for it.
     LearnerIll = "learner-ill", Warning;
-    /// A configured endpoint does not belong to any member of this cluster.
+    /// A configured endpoint does not belong to any member of this cluster. It is trouble if machines
+    /// [wait for that member](etcd-fleet.md#one-and-two-members).
     EndpointDead = "endpoint-dead", Warning;
+    /// This machine has a member, and fewer endpoints than etcd has voters. It could not tell a repair
+    /// from a smaller cluster.
+    EndpointMissing = "endpoint-missing", Warning;
     /// The alarm NOSPACE: the database has reached its quota. Nothing can be written until you
     /// compact it and disarm the alarm.
     AlarmNoSpace = "alarm-no-space", Trouble;

@@ -423,7 +423,7 @@ verdict_codes! {
     /// A certificate on which the lock depends [expires soon](etcd-fleet.md#certificates-that-expire), or has
     /// expired. The text says which one.
     CertificateExpires = "certificate-expires", Notice, "a certificate must be renewed",
-        run("Renew it. To look at it again", "rebootctl check");
+        run("Renew it, with `etcd-setup renew` if that has made it. To look at it again", "rebootctl check");
 
     // # In a cycle
 

@@ -3,12 +3,11 @@
 
 use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::text::counted;
-use lockkeeper_fleet::quorum::{
-    EtcdAlarm, EtcdCluster, EtcdMember, QueriedEtcdEndpoint, RaftLeader,
-};
+use lockkeeper_fleet::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
 
 use super::{
-    etcdctl::{Etcdctl, shell_word},
+    etcd_endpoints::{diagnose_etcd_endpoints, diagnose_missing_endpoints},
+    etcdctl::{Etcdctl, member_add_command, new_member_command},
     facts::DoctorLockStoreFacts,
     finding::{DoctorFinding, finding},
 };
@@ -43,6 +42,7 @@ pub(super) fn diagnose_etcd_cluster(
     findings.extend(diagnose_restricted_etcd_access(etcdctl, cluster));
     if on_node {
         findings.extend(diagnose_local_etcd_member(cluster));
+        findings.extend(diagnose_missing_endpoints(cluster));
     }
     if !super::finding::has_trouble(&findings) {
         findings.push(etcd_healthy_finding(cluster));
@@ -99,9 +99,9 @@ fn diagnose_etcd_quorum(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Option<Doct
     };
     let text = format!(
         "{} of {others} respond, {needed} are needed: no machine can take or release a slot until the quorum \
-            is back. Held slots stay held, and running services are not affected. Start the other members if they \
-            still exist; only if they are permanently lost, and will never be started again, turn the survivor \
-            into a new single-member cluster",
+            is back. Held slots stay held, and running services are not affected. Look at the other members: they \
+            may only be cut off from this machine. Start them if they have stopped; only if they are permanently \
+            lost, and will never be started again, turn the survivor into a new single-member cluster",
         answering.len()
     );
     Some(
@@ -166,34 +166,18 @@ fn force_new_cluster_commands(etcdctl: &Etcdctl, survivor: &EtcdMember) -> [Stri
             "sed -i /ETCD_FORCE_NEW_CLUSTER/d /etc/default/etcd  # on {on}, before any restart"
         ),
         format!(
-            "rebootctl status{options}  # the last writes may be \
-             lost: lock each machine that should hold a slot but does not"
+            "rebootctl status{options}  # the last writes may be lost: lock each machine that \
+             should hold a slot but does not"
         ),
-        "systemctl start lockkeeperd  # on every machine; then `rebootctl doctor` says how to add members".to_owned(),
+        "systemctl start lockkeeperd  # on every machine; then `rebootctl doctor` says how to \
+         add members"
+            .to_owned(),
     ]
-}
-
-/// `admin` is `etcdctl` with the rights for a repair.
-fn member_add_command(admin: &str, name: &str, peer: &str) -> String {
-    format!(
-        "{admin} member add {} --learner --peer-urls={}  # then start it with an empty data \
-         directory and the settings that this prints, and run `rebootctl doctor` again",
-        shell_word(name),
-        shell_word(peer)
-    )
-}
-
-/// Returns the command that adds a member on `host`, with the scheme and port of the other peers.
-fn new_member_command(etcdctl: &Etcdctl, cluster: &EtcdCluster, name: &str, host: &str) -> String {
-    let known = cluster.members.iter().find_map(|member| member.peer_urls.first());
-    let scheme = known.and_then(|url| url.split_once("://")).map_or("http", |(scheme, _)| scheme);
-    let port = known.and_then(|url| url.rsplit_once(':')).map_or("2380", |(_, port)| port);
-    member_add_command(&etcdctl.admin(cluster), name, &format!("{scheme}://{host}:{port}"))
 }
 
 fn diagnose_etcd_members(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<DoctorFinding> {
     let newest = cluster.max_raft_index();
-    let (quorum, listed) = (cluster.has_quorum(), cluster.member_list_error.is_none());
+    let quorum = cluster.has_quorum();
     let admin = &etcdctl.admin(cluster);
     let check_member = |member: &EtcdMember| {
         let problem = member.health_problem(newest).map(|ailment| ailment.to_string());
@@ -212,9 +196,7 @@ fn diagnose_etcd_members(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<Doctor
             (Err(error), why) if !error.unresponsive => {
                 Some(member_health_unknown_finding(etcdctl, member, &why))
             }
-            (Err(_), why) => {
-                Some(unresponsive_member_finding(admin, member, &why, quorum && listed))
-            }
+            (Err(_), why) => Some(unresponsive_member_finding(etcdctl, cluster, member, &why)),
             // Without a quorum no member sees a leader, which `check_quorum` already reports.
             (Ok(_), _) if !quorum => None,
             (Ok(_), why) => Some(unhealthy_member_finding(member, &why)),
@@ -240,13 +222,11 @@ fn member_health_unknown_finding(
     ])
 }
 
-/// Returns the finding for a member that does not respond. `removable` is true if etcd is able to
-/// remove the member and is known to list it under this id.
 fn unresponsive_member_finding(
-    admin: &str,
+    etcdctl: &Etcdctl,
+    cluster: &EtcdCluster,
     member: &EtcdMember,
     why: &str,
-    removable: bool,
 ) -> DoctorFinding {
     let text = format!(
         "etcd member {}{} does not respond: {why}; until it does, no machine with a member reboots",
@@ -255,16 +235,18 @@ fn unresponsive_member_finding(
     );
     let inspect = service_status_command(member);
     let found = finding(FindingCode::MemberSilent, text).with_commands([inspect]);
-    if !removable {
+    // Otherwise etcd cannot remove the member, or may list it under another id.
+    if !cluster.has_quorum() || cluster.member_list_error.is_some() {
         return found;
     }
     found.with_commands([
         format!(
-            "{admin} member remove {:x}  # only if it is permanently lost, or its machine was \
-             reinstalled; `etcd-setup replace` does this and the rest",
+            "{} member remove {:x}  # only if it is permanently lost, or its machine was \
+             reinstalled",
+            etcdctl.admin(cluster),
             member.id
         ),
-        member_add_command(admin, &member.name, &member.peer_urls.join(",")),
+        member_add_command(etcdctl, cluster, &member.name, &member.peer_urls.join(",")),
     ])
 }
 
@@ -297,7 +279,7 @@ fn etcd_learner_finding(
 ) -> DoctorFinding {
     let title = member.display_name();
     let effect = if is_awaited {
-        "until it is promoted, no machine with a member reboots"
+        "until it is promoted, no voter's machine reboots"
     } else {
         "this does not block reboots"
     };
@@ -305,46 +287,13 @@ fn etcd_learner_finding(
         let text =
             format!("etcd member {title} is a learner: it follows and has no vote; {effect}");
         let promote = format!("{admin} member promote {:x}  # gives it a vote", member.id);
-        return finding(FindingCode::Learner, text).with_commands([promote]);
+        return finding(FindingCode::Learner, text).trouble_if(is_awaited).with_commands([promote]);
     };
     let text = format!("etcd member {title} is a learner and is unhealthy: {why}; {effect}");
-    finding(FindingCode::LearnerIll, text).with_commands([
+    finding(FindingCode::LearnerIll, text).trouble_if(is_awaited).with_commands([
         service_status_command(member),
         format!("{admin} member remove {:x}  # if it is not wanted", member.id),
     ])
-}
-
-/// Warns of configured endpoints that lead to no member, as after the removal of one.
-fn diagnose_etcd_endpoints(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<DoctorFinding> {
-    let dead: Vec<_> = cluster.endpoints_without_member().collect();
-    let live = cluster.endpoints.iter().filter(|endpoint| !dead.contains(endpoint));
-    let live =
-        shell_word(&live.map(|endpoint| endpoint.url.as_str()).collect::<Vec<_>>().join(","));
-    // A learner advertises no URL until it has started, and has its own finding.
-    let has_learner = cluster.members.iter().any(|member| member.learner);
-    let is_awaited = cluster.repair_fault().is_some();
-    let describe = |endpoint: &&QueriedEtcdEndpoint| {
-        let why = endpoint.member_id.as_ref().err()?;
-        let effect = if is_awaited {
-            "; until that is repaired, no machine with a member reboots"
-        } else {
-            ""
-        };
-        let text = format!("a configured endpoint leads to no member of this etcd: {why}{effect}");
-        let authority = endpoint.url.split('/').nth(2)?;
-        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-        let add = (is_awaited && !has_learner && cluster.has_quorum())
-            .then(|| new_member_command(etcdctl, cluster, host, host));
-        let join = format!(
-            "rebootctl join --endpoint {live}  # on each machine, only if no member is to come there"
-        );
-        Some(
-            finding(FindingCode::EndpointDead, text)
-                .with_commands(add)
-                .with_commands(["rebootctl config show --origin".to_owned(), join]),
-        )
-    };
-    dead.iter().filter_map(describe).collect()
 }
 
 fn etcd_alarm_finding(
@@ -359,8 +308,8 @@ fn etcd_alarm_finding(
         "NOSPACE" => {
             let text = format!(
                 "{description}: its database has reached the quota, and etcd accepts no writes until the alarm is \
-                    disarmed, even after space is freed. To prevent this, set ETCD_AUTO_COMPACTION_RETENTION=1h, \
-                    and a larger ETCD_QUOTA_BACKEND_BYTES if needed"
+                    disarmed, even after space is freed. To prevent this, etcd needs \
+                    ETCD_AUTO_COMPACTION_RETENTION=1h; if it has that, raise ETCD_QUOTA_BACKEND_BYTES"
             );
             finding(FindingCode::AlarmNoSpace, text).with_commands(etcd_compaction_commands(
                 etcdctl,

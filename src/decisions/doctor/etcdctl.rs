@@ -13,6 +13,8 @@ pub struct Etcdctl {
     pub login: Option<(String, String)>,
     /// etcd has users, and this one is not its root.
     pub needs_root: bool,
+    /// `etcd-setup` has made this cluster, and knows the settings and certificates of a new member.
+    pub is_from_setup_script: bool,
     /// The current revision, unless the history before it is compacted already.
     pub revision_to_compact: Option<i64>,
 }
@@ -88,6 +90,41 @@ impl Etcdctl {
     }
 }
 
+pub(super) fn member_add_command(
+    etcdctl: &Etcdctl,
+    cluster: &EtcdCluster,
+    name: &str,
+    peer: &str,
+) -> String {
+    if etcdctl.is_from_setup_script {
+        let file = shell_word(&format!("{name}.tgz"));
+        return format!(
+            "/usr/share/lockkeeper/etcd-setup replace {file}  # on that member's machine, with its \
+             file from /root/etcd-ca"
+        );
+    }
+    format!(
+        "{} member add {} --learner --peer-urls={}  # then start it with its certificates, an empty \
+         data directory and the settings that this prints, and run `rebootctl doctor` again",
+        etcdctl.admin(cluster),
+        shell_word(name),
+        shell_word(peer)
+    )
+}
+
+/// Returns the command that adds a member on `host`, with the scheme and port of the other peers.
+pub(super) fn new_member_command(
+    etcdctl: &Etcdctl,
+    cluster: &EtcdCluster,
+    name: &str,
+    host: &str,
+) -> String {
+    let known = cluster.members.iter().find_map(|member| member.peer_urls.first());
+    let scheme = known.and_then(|url| url.split_once("://")).map_or("http", |(scheme, _)| scheme);
+    let port = known.and_then(|url| url.rsplit_once(':')).map_or("2380", |(_, port)| port);
+    member_add_command(etcdctl, cluster, name, &format!("{scheme}://{host}:{port}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -99,7 +136,7 @@ mod tests {
             tls_files: vec![("cacert", "/my files/ca".to_owned())],
             login: Some(("alice".to_owned(), "/etc/password".to_owned())),
             needs_root: true,
-            revision_to_compact: None,
+            ..Etcdctl::default()
         };
         let start = "etcdctl --endpoints=https://192.0.2.1:2379 --cacert='/my files/ca'";
         assert_eq!(

@@ -23,6 +23,7 @@ pub use self::{
 pub mod drains;
 pub mod duplicates;
 mod etcd;
+mod etcd_endpoints;
 mod etcdctl;
 mod facts;
 mod finding;

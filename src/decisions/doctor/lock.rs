@@ -176,8 +176,8 @@ fn unreporting_node_finding(
     let forget = |when: &str| [format!("{}  # {when}", del("nodes")), del("service")];
     if let Some(new) = find_replacement_node(nodes, id, name) {
         let text = format!(
-            "{name} also has a record under {id}, which no longer reports: its id is {new} now; the old record \
-                only clutters `rebootctl nodes`"
+            "{name} also has a record under {id}, which no longer reports: its id is {new} now; other \
+                machines may wait for the old one"
         );
         return finding(FindingCode::NodeReplaced, text)
             .with_commands(forget("forgets the old id"));

@@ -149,7 +149,8 @@ def hubs_certificates_warn(site: Site) -> None:
     hub.write("/etc/lockkeeper-hub/tls.key", key.read_bytes())
     hub.script("chgrp lockkeeper-hub /etc/lockkeeper-hub/tls.key; chmod 640 /etc/lockkeeper-hub/tls.key")
     config = hub.read("/etc/lockkeeper-hub/hub.toml").replace('"embedded"', '"etcd"')
-    hub.write("/etc/lockkeeper-hub/hub.toml", f"{config}\n[etcd]\nendpoints = {json.dumps(site.lab.etcd.endpoints)}\n{site.lab.etcd.access}")
+    config += f"\n[etcd]\nendpoints = {json.dumps(site.lab.etcd.endpoints)}\n{site.lab.etcd.access}"
+    hub.write("/etc/lockkeeper-hub/hub.toml", config)
     hub.run("systemctl", "restart", "lockkeeper-hub")
     try:
         hubs.join(hub, hubs.run(hub, "init"), "--cacert", f"{SHOWN}/ca.pem", "--group", "hubs")

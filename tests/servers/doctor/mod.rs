@@ -307,7 +307,7 @@ async fn a_learner_is_reported_with_commands_to_promote_it_or_remove_it_if_dead(
     cluster.add_learner(true).await;
     let endpoint = &cluster.endpoints()[..1];
     let report = wait_for_finding(endpoint, "learner").await;
-    assert_eq!(report.exit_code, 0, "{:?}", report.findings());
+    assert_eq!(report.exit_code, 6, "the only voter's machine waits: {:?}", report.findings());
     assert!(report.finding("learner").1[0].contains(" member promote "));
     cluster.kill(1);
     assert!(

@@ -78,7 +78,7 @@ async fn an_invalid_server_certificate_is_reported() {
     let ca = CertificateAuthority::new();
     let other = ca.issue("other", &["etcd-9.example.com"], VALID_YEAR);
     let etcd = TlsEtcd::with_server_certificate(ca, &other).await;
-    let expected = "its certificate is for DnsName(\"etcd-9.example.com\"), not for the name";
+    let expected = "its certificate is for etcd-9.example.com, not for the name";
     assert_access_denied(&etcd.access(), expected).await;
 
     let etcd = TlsEtcd::start(1, AuthOptions::default()).await;

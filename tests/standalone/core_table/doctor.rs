@@ -40,8 +40,14 @@ fn healthy_member(id: u64, place: EtcdMemberLocation) -> EtcdMember {
 /// machine.
 fn healthy_cluster(size: u64) -> EtcdCluster {
     let place = |id| if id == 1 { EtcdMemberLocation::Local } else { EtcdMemberLocation::Remote };
+    let members: Vec<_> = (1..=size).map(|id| healthy_member(id, place(id))).collect();
+    let endpoint = |member: &EtcdMember| QueriedEtcdEndpoint {
+        url: member.client_urls[0].clone(),
+        member_id: Ok(member.id),
+    };
     EtcdCluster {
-        members: (1..=size).map(|id| healthy_member(id, place(id))).collect(),
+        endpoints: members.iter().map(endpoint).collect(),
+        members,
         ..EtcdCluster::default()
     }
 }
@@ -150,15 +156,14 @@ fn healthy_cluster_is_reported_as_healthy() {
 fn each_etcd_problem_has_a_finding() {
     use FindingSeverity::{Note, Trouble, Warning};
     let endpoint = |answer: Result<u64, &str>| {
-        let answer = answer.map_err(str::to_owned);
-        EtcdCluster {
-            endpoints: vec![QueriedEtcdEndpoint {
-                url: "http://192.0.2.9:2379".to_owned(),
-                member_id: answer,
-            }],
-            ..healthy_cluster(3)
-        }
+        let (mut cluster, url) = (healthy_cluster(3), "http://192.0.2.9:2379".to_owned());
+        cluster
+            .endpoints
+            .push(QueriedEtcdEndpoint { url, member_id: answer.map_err(str::to_owned) });
+        cluster
     };
+    let mut unnamed_endpoint = healthy_cluster(3);
+    unnamed_endpoint.endpoints.pop();
     let unnamed = |member: &mut EtcdMember| member.name = String::new();
     let learner = |member: &mut EtcdMember| member.learner = true;
     let lost = |member: &mut EtcdMember| {
@@ -186,7 +191,7 @@ fn each_etcd_problem_has_a_finding() {
             Trouble,
             "sees no leader",
         ),
-        (with_member(healthy_cluster(3), 3, learner), "learner", Note, "m3 is a learner"),
+        (with_member(healthy_cluster(3), 3, learner), "learner", Trouble, "m3 is a learner"),
         (with_member(healthy_cluster(4), 4, learner), "learner", Note, "m4 is a learner"),
         (
             with_member(with_unresponsive_member(healthy_cluster(4), 4), 4, learner),
@@ -195,6 +200,7 @@ fn each_etcd_problem_has_a_finding() {
             "connection refused",
         ),
         (endpoint(Err("refused")), "endpoint-dead", Warning, "refused"),
+        (unnamed_endpoint, "endpoint-missing", Warning, "this machine has 2 endpoints"),
         (
             cluster_with_alarm("NOSPACE"),
             "alarm-no-space",
@@ -265,13 +271,31 @@ fn fix_for_a_dead_member_is_to_remove_it_and_add_it_as_a_learner() {
     let commands = &findings[0].commands;
     let prefixes = [
         "systemctl status etcd  # on m2 (192.0.2.2:2380)",
-        "etcdctl --endpoints=http://192.0.2.1:2379 member remove a2  # only if it is permanently lost",
-        "etcdctl --endpoints=http://192.0.2.1:2379 member add m2 --learner --peer-urls=http://192.0.2.2:2380  # then",
+        "etcdctl --endpoints=http://192.0.2.1:2379,http://192.0.2.3:2379 member remove a2  # only if it is permanently lost",
+        "etcdctl --endpoints=http://192.0.2.1:2379,http://192.0.2.3:2379 member add m2 --learner --peer-urls=http://192.0.2.2:2380  # then",
     ];
     for (command, prefix) in commands.iter().zip(prefixes) {
         assert!(command.starts_with(prefix), "{command}");
     }
     assert_eq!(commands.len(), prefixes.len());
+}
+
+#[test]
+fn removed_members_are_added_one_at_a_time_and_by_the_script_that_has_made_them() {
+    let mut cluster = healthy_cluster(3);
+    cluster.members.truncate(1);
+    cluster.endpoints[1..].iter_mut().for_each(|one| one.member_id = Err("refused".to_owned()));
+    for (is_from_setup_script, add) in [
+        (false, " member add 192.0.2.2 --learner --peer-urls=http://192.0.2.2:2380 "),
+        (true, "/etcd-setup replace 192.0.2.2.tgz "),
+    ] {
+        let mut facts = facts_with_cluster(Ok(cluster.clone()));
+        facts.store.as_mut().unwrap().etcdctl.is_from_setup_script = is_from_setup_script;
+        let findings = diagnose_machine_and_lock_store(&facts);
+        assert!(has_trouble(&findings));
+        let commands: String = findings.into_iter().flat_map(|found| found.commands).collect();
+        assert!(commands.contains(add) && !commands.contains("192.0.2.3"), "{commands}");
+    }
 }
 
 #[test]

@@ -472,8 +472,14 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
         let is_ordinary = ORDINARY_VERDICT_CODES.split_whitespace().any(|word| word == case.code);
         // These are reported, but block nothing, or end without a person.
         let blocks = !is_ordinary
-            && !["channel-expires", "quarantined", "check-slow", "kernel-failed"]
-                .contains(&case.code);
+            && ![
+                "channel-expires",
+                "certificate-expires",
+                "quarantined",
+                "check-slow",
+                "kernel-failed",
+            ]
+            .contains(&case.code);
         assert_eq!(has_trouble(&findings), blocks, "{}: {findings:?}", case.code);
         let is_reported = findings.iter().any(|finding| finding.text.contains(&*why.text));
         assert_eq!(is_reported, !is_ordinary, "{}: {findings:?}", case.code);

@@ -118,7 +118,11 @@ fn describe_server_certificate_error(why: &CertificateError) -> String {
         }
         CertificateError::NotValidForNameContext { presented, .. } => format!(
             "its certificate is for {}, not for the name in this endpoint",
-            if presented.is_empty() { "no host".to_owned() } else { presented.join(", ") }
+            if presented.is_empty() {
+                "no host".to_owned()
+            } else {
+                presented.join(", ").replace("DnsName(\"", "").replace("\")", "")
+            }
         ),
         CertificateError::NotValidForName => {
             "its certificate is not for the name in this endpoint".into()

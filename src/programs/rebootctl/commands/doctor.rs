@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::File,
+    fs::{self, File},
     io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
@@ -70,6 +70,9 @@ use crate::{
 
 /// Time limit for reading the fleet's node records.
 const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where `etcd-setup` puts the certificate of its CA.
+const SETUP_SCRIPT_CA: &str = "/etc/etcd-fleet/etcd-ca.pem";
 
 /// The JSON document that `doctor --json` prints.
 #[derive(Debug, Serialize)]
@@ -350,6 +353,9 @@ impl LockUnderDiagnosis<'_> {
                 .filter_map(|(name, file)| Some((name, text(file)?)))
                 .collect(),
             login: user.clone().zip(text(password_file)),
+            is_from_setup_script: ca_file.as_ref().is_some_and(|file| {
+                fs::read(SETUP_SCRIPT_CA).is_ok_and(|ca| fs::read(file).is_ok_and(|own| own == ca))
+            }),
             ..Etcdctl::default()
         };
         if let (LockStore::Etcd(etcd), true) = (store, has_quorum) {
