@@ -250,6 +250,10 @@ def replace(site: Site) -> None:
         site.as_root(f"member remove {site.voters()[MEMBERS[1]]}")
         if add:
             site.as_root(add)
+            # With the quotes that etcdctl prints.
+            node.script(f"echo 'ETCD_NAME=\"{MEMBERS[1]}\"' >> /etc/default/etcd")
+        else:
+            assert f"{SETUP} replace {MEMBERS[1]}.tgz  # " in first.rebootctl("doctor", check=False).stdout
         node.script(f"{SETUP} replace {file}")
         assert sorted(site.voters()) == MEMBERS
 
@@ -331,6 +335,10 @@ def renew_too_late(site: Site) -> None:
     """All members' certificates have expired, and the members have been restarted since."""
     for node in members(site):
         expire(site, node, f"{CERTS}/member.pem", f"{CERTS}/member.pem")
+    first = site.nodes["web-1"]
+    first.rebootctl("check")
+    for url in (f"{MEMBERS[0]}:2380", f"{MEMBERS[2]}:2379"):
+        until(f"web-1 blames {url}", lambda url=url: f"{url} has expired" in first.rebootctl("explain").stdout, 30, 1, first.explain)
     each(members(site), lambda node: node.script("systemctl stop etcd; systemctl start --no-block etcd"))
     assert shell(site.nodes["web-1"], f"etcdctl --endpoints={ENDPOINTS} {AS_MACHINE} get /lockkeeper/v1/test").returncode
     site.nodes["web-1"].script(f"{SETUP} renew")
