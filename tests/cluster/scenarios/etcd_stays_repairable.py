@@ -239,13 +239,9 @@ def agent_starts_without_a_quorum(site: Site) -> None:
     first.write("/etc/systemd/system/lockkeeperd.service.d/slow.conf", "[Service]\nExecStop=/bin/sleep 3\n")
     first.script("systemctl daemon-reload; systemctl --no-block reboot")
     until("web-1 is back", lambda: first.boot_id not in (boot, None), 120, 0.2)
-
-    def states() -> list[str]:
-        return first.enter("systemctl", "is-active", "lockkeeperd", "etcd", check=False).stdout.split()
-
-    until("the agent runs", lambda: states()[:1] == ["active"], 120, 0.5, states)
-    starts = first.enter("systemctl", "show", "-P", "NRestarts", "etcd").stdout.strip()
-    assert (states()[1], starts) == ("activating", "0"), "the agent has waited for etcd to give up"
+    until("the agent runs", lambda: not first.enter("systemctl", "is-active", "lockkeeperd", check=False).returncode, 120, 0.5)
+    etcd = first.enter("systemctl", "show", "-p", "SubState,NRestarts", "etcd").stdout.split()
+    assert sorted(etcd) == ["NRestarts=0", "SubState=start"], f"the agent has waited for etcd to give up: {etcd}"
     shutdown = first.journal("-b", "-1", "-o", "cat")
     assert shutdown.rindex("Stopped lockkeeperd.service") < shutdown.rindex("Stopping etcd.service"), shutdown
     each(others, lambda node: node.run("systemctl", "start", "--no-block", "etcd"))
