@@ -23,10 +23,10 @@ use lockkeeper_hub::{
     background::{send_test_notifications, spawn_background_tasks},
     console::spawn_console,
     database, end_of_caution,
-    expiry::spawn_certificate_watch,
     init::InitError,
     manage::cli::{HubCommand, run_hub_command},
     open_configured_lock_store,
+    store_watch::spawn_store_watch,
 };
 use lockkeeper_logging as logging;
 use lockkeeper_named_files as named_files;
@@ -124,7 +124,7 @@ async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
     );
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
     spawn_background_tasks(&hub, &store);
-    spawn_certificate_watch(&hub, Arc::clone(&handler), secrets.for_lock());
+    spawn_store_watch(Arc::clone(&handler), secrets.for_lock());
     if let Err(error) = spawn_console(&hub, Arc::clone(&handler), Arc::clone(&secrets)) {
         warn!(
             "the hub's commands cannot reach it: no socket beside {}: {error}",

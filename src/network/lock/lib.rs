@@ -439,6 +439,18 @@ impl LockStore {
         }
     }
 
+    /// Returns the names of etcd's active alarms, as one text. A hub's client has them from the last response.
+    pub async fn alarms(&self) -> Result<Option<String>, LockStoreError> {
+        Ok(match self {
+            Self::Etcd(store) => {
+                let kinds = Box::pin(store.alarm_kinds()).await?;
+                kinds.into_iter().reduce(|all, next| format!("{all} and {next}"))
+            }
+            Self::FleetLock(store) => store.alarms(),
+            Self::Local(_) => None,
+        })
+    }
+
     /// Returns whether an etcd member runs on the machine with `own_addresses`.
     pub async fn has_local_etcd_member(
         &self,

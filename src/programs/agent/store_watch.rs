@@ -65,12 +65,14 @@ fn signs_of(snapshot: &AgentSnapshot) -> (u64, bool) {
 
 /// An alarm that was `known` stays while etcd does not answer.
 async fn find_alarm(store: &LockStore, known: Option<Verdict>) -> Option<Verdict> {
-    let LockStore::Etcd(etcd) = store else { return None };
-    let Ok(alarms) = Box::pin(etcd.alarm_kinds()).await else { return known };
+    let Ok(alarms) = store.alarms().await else { return known };
     let since = known.and_then(|known| known.since).unwrap_or_else(clock::wall_clock_now);
-    let text = format!(
+    let mut text = format!(
         "etcd has raised the alarm {}, and accepts no writes until it is repaired",
-        alarms.iter().cloned().collect::<Vec<_>>().join(" and ")
+        alarms?
     );
-    (!alarms.is_empty()).then(|| Verdict::new(VerdictCode::EtcdAlarm, text).with_start_time(since))
+    if matches!(store, LockStore::FleetLock(_)) {
+        text += "; it is the hub's etcd, so give `rebootctl doctor` its address with `--endpoint`";
+    }
+    Some(Verdict::new(VerdictCode::EtcdAlarm, text).with_start_time(since))
 }

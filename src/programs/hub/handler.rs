@@ -87,6 +87,8 @@ pub struct FleetLockRequestHandler {
     pub(super) token_users: TokenUsers,
     pub(super) reports: ReportSchedule,
     pub(super) certificates: tokio::sync::watch::Sender<Vec<CertificateDates>>,
+    /// The value of [`LockStore::alarms`] at the last look.
+    pub(super) alarms: tokio::sync::watch::Sender<Option<String>>,
     /// Held while a canary record is stored, so that concurrent requests cannot exceed the limits.
     pub(super) canary_write_lock: tokio::sync::Mutex<()>,
 }
@@ -109,6 +111,7 @@ impl FleetLockRequestHandler {
             token_users: TokenUsers::default(),
             reports: ReportSchedule::default(),
             certificates: tokio::sync::watch::Sender::default(),
+            alarms: tokio::sync::watch::Sender::default(),
             canary_write_lock: tokio::sync::Mutex::default(),
             outbox: None,
         }

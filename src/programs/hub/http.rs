@@ -164,6 +164,7 @@ impl Exchange<'_> {
             wire::NEXT_ADDRESS_HEADER,
             self.secrets.next_address.as_ref().map(HubAddress::digest),
         );
+        add_header(wire::ALARM_HEADER, self.handler.alarms.borrow().clone());
         // No slot is granted on an old reading. The hub's next address must be learnt without the store.
         let max_age = if route == Route::Lock { Duration::ZERO } else { RECENT };
         let mut fits = true;

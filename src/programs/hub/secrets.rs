@@ -9,9 +9,13 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
-use lockkeeper_lock::fleetlock::{
-    access::{AnnouncedAddress, HubAddress},
-    join::{machine_token, node_id_in_machine_token},
+use lockkeeper_fleet::certificates::CertificateDates;
+use lockkeeper_lock::{
+    expiry::{dates_of_ca_file, dates_of_file},
+    fleetlock::{
+        access::{AnnouncedAddress, HubAddress},
+        join::{machine_token, node_id_in_machine_token},
+    },
 };
 use rustls::{
     RootCertStore, ServerConfig,
@@ -56,6 +60,8 @@ pub struct ListenerSecrets {
     /// The CAs of which one must have signed a client's certificate; empty if clients need no
     /// certificate.
     client_cas: Vec<CertificateDer<'static>>,
+    /// The dates of both listeners' certificates, as they were loaded. Only the lock's listener has them.
+    pub(super) certificates: Vec<CertificateDates>,
 }
 
 impl std::fmt::Debug for ListenerSecrets {
@@ -96,6 +102,10 @@ impl ListenerSecrets {
             let damaged = |error| invalid_content(&path, format!("is damaged ({error})"));
             secrets.next_address = Some(serde_json::from_slice(&text).map_err(damaged)?);
         }
+        for files in hub.tls.iter().chain(&hub.page_tls()) {
+            secrets.certificates.extend(dates_of_file("the certificate", &files.cert_file, None));
+        }
+        secrets.certificates.extend(ca_file.into_iter().flat_map(dates_of_ca_file));
         Ok(Self { tls, client_cas, is_strict: hub.strict, ..secrets })
     }
 

@@ -3,8 +3,10 @@ other member goes down meanwhile. Each certificate warns before it expires, and 
 the agent starts at once, and it still stops before etcd.
 """
 
+import contextlib
 import json
 import shlex
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -34,6 +36,7 @@ policy = names
 commonName = supplied
 """
 WEEK = timedelta(7)
+HUB_SETTINGS = "/etc/lockkeeper-hub/hub.toml"
 
 
 class Site:
@@ -52,7 +55,7 @@ class Site:
         self.first.script(f"""
             export ETCDCTL_ENDPOINTS={self.endpoints} ETCDCTL_CACERT={SHOWN}/ca.pem
             export ETCDCTL_CERT={SHOWN}/cert.pem ETCDCTL_KEY={SHOWN}/key.pem
-            for name in web-1 web-2 web-3 hub-1; do /usr/share/lockkeeper/etcd-role agent $name --no-password; done
+            for name in web-1 web-2 web-3 hub-1 hub-2; do /usr/share/lockkeeper/etcd-role agent $name --no-password; done
             etcdctl user add root:{PASSWORD}; etcdctl user grant-role root root; etcdctl auth enable""")
         each(self.nodes, lambda node: lab.configure(node, interval="1h"))
 
@@ -135,9 +138,10 @@ def certificates_warn(site: Site) -> None:
         until("the warning has ended", lambda: not said(first, "certificate-expires"), 15, 0.5, first.explain)
 
 
-def hubs_certificates_warn(site: Site) -> None:
-    """The machine sees the one that the hub shows, and learns of the hub's certificate for etcd."""
-    [hub] = site.lab.boot(["hub-1"], members=0, with_workloads=False)
+@contextlib.contextmanager
+def hub_on_etcd(site: Site, name: str) -> Iterator[Node]:
+    """Yields a machine with a hub, through which its own agent uses etcd. The hub's certificates expire soon."""
+    [hub] = site.lab.boot([name], members=0, with_workloads=False)
     site.lab.install([hub])
     hubs.install(hub, site.lab.deb)
     _, key = site.ca.issue(hub.name, hub.address)
@@ -148,17 +152,33 @@ def hubs_certificates_warn(site: Site) -> None:
     hub.write("/etc/lockkeeper-hub/tls.crt", site.dated(hub.name, 4 * WEEK))
     hub.write("/etc/lockkeeper-hub/tls.key", key.read_bytes())
     hub.script("chgrp lockkeeper-hub /etc/lockkeeper-hub/tls.key; chmod 640 /etc/lockkeeper-hub/tls.key")
-    config = hub.read("/etc/lockkeeper-hub/hub.toml").replace('"embedded"', '"etcd"')
+    config = hub.read(HUB_SETTINGS).replace('"embedded"', '"etcd"')
     config += f"\n[etcd]\nendpoints = {json.dumps(site.lab.etcd.endpoints)}\n{site.lab.etcd.access}"
-    hub.write("/etc/lockkeeper-hub/hub.toml", config)
+    hub.write(HUB_SETTINGS, config)
     hub.run("systemctl", "restart", "lockkeeper-hub")
     try:
         hubs.join(hub, hubs.run(hub, "init"), "--cacert", f"{SHOWN}/ca.pem", "--group", "hubs")
-        await_verdict(hub, "certificate-expires", f"on the hub, the client certificate {SHOWN}/cert.pem expires", 15)
-        assert f"the certificate of https://{hub.address}:3333 expires" in said(hub, "certificate-expires"), hub.explain()
+        yield hub
     finally:
         hub.rebootctl("leave", check=False)
         hub.stop()
+
+
+def hubs_certificates_warn(site: Site) -> None:
+    """The machine sees the one that the hub shows, and learns of the hub's certificate for etcd."""
+    with hub_on_etcd(site, "hub-1") as hub:
+        await_verdict(hub, "certificate-expires", f"on the hub, the client certificate {SHOWN}/cert.pem expires", 15)
+        assert f"the certificate of https://{hub.address}:3333 expires" in said(hub, "certificate-expires"), hub.explain()
+
+        hub.write("/etc/lockkeeper-hub/renewed.crt", site.dated(hub.name, 50 * WEEK))
+        hub.write(HUB_SETTINGS, hub.read(HUB_SETTINGS).replace("tls.crt", "renewed.crt"))
+        hub.run("systemctl", "reload", "lockkeeper-hub")
+
+        def names_only_the_client() -> bool:
+            hub.rebootctl("check")
+            return said(hub, "certificate-expires").count(" expires") == 1
+
+        until("the replaced file is no longer watched", names_only_the_client, 20, 2, hub.explain)
 
 
 def expired_certificate_is_blamed(site: Site) -> None:
@@ -181,7 +201,12 @@ def expired_certificate_is_blamed(site: Site) -> None:
 
 
 def full_database_is_repaired(site: Site) -> None:
-    """Another tenant fills it while web-1 holds the slot."""
+    with hub_on_etcd(site, "hub-2") as hub:
+        fill_and_repair(site, [*site.nodes, hub])
+
+
+def fill_and_repair(site: Site, nodes: list[Node]) -> None:
+    """Another tenant fills the database while web-1 holds the slot."""
     first = site.first
     site.lab.offer("2.0", PACKAGES)
     with cycle_paused(first):
@@ -189,8 +214,8 @@ def full_database_is_repaired(site: Site) -> None:
         wait_until_paused(first)
         first.script(f"while head -c 900000 /dev/zero | tr '\\0' x | {site.as_root} put big; do :; done")
         first.run("sh", "-c", f"{site.as_root} del big")
-    for node in site.nodes:
-        until(f"the status of {node.name} has the alarm", lambda n=node: "NOSPACE" in n.rebootctl("status").stdout, 90, 1, node.explain)
+    for node in nodes:
+        until(f"the status of {node.name} has the alarm", lambda n=node: "NOSPACE" in n.rebootctl("status").stdout, 180, 1, node.explain)
     await_verdict(first, "releasing", "database space exceeded")
     end = datetime.now(UTC) + timedelta(seconds=20)
     always("each retry keeps the cause", lambda: "space exceeded" in said(first, "releasing"), lambda: datetime.now(UTC) > end)
@@ -199,8 +224,8 @@ def full_database_is_repaired(site: Site) -> None:
         site.type(command)
     first.script(f"{site.as_root} put small 1")
     await_steady(first)
-    for node in site.nodes:
-        until("the alarm has ended", lambda n=node: not said(n, "etcd-alarm"), 90, 1, node.explain)
+    for node in nodes:
+        until("the alarm has ended", lambda n=node: not said(n, "etcd-alarm"), 180, 1, node.explain)
 
 
 def member_is_replaced(site: Site) -> None:

@@ -148,6 +148,10 @@ impl FleetLockStore {
         self.http.transport.fleet_key()
     }
 
+    pub(crate) fn alarms(&self) -> Option<String> {
+        self.http.transport.alarms()
+    }
+
     /// Returns how long after its last report the hub expects this machine's next one.
     #[must_use]
     pub fn next_report_secs(&self) -> Option<u32> {

@@ -23,10 +23,10 @@ use super::{
     memory::HubMemory,
     reminder::{ClientIdentity, NO_STAMP},
     wire::{
-        ASKS_FOR_TURN_HEADER, CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_ACCESS_URL_PATH,
-        HUB_MARKER_HEADER, HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES, NEXT_ADDRESS_HEADER,
-        PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STAMP_SIGNATURE_HEADER,
-        STORE_STAMP_HEADER,
+        ALARM_HEADER, ASKS_FOR_TURN_HEADER, CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER,
+        HUB_ACCESS_URL_PATH, HUB_MARKER_HEADER, HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES,
+        NEXT_ADDRESS_HEADER, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE,
+        STAMP_SIGNATURE_HEADER, STORE_STAMP_HEADER,
     },
 };
 use crate::{
@@ -64,6 +64,8 @@ type CachedClient = Option<(Option<HubAddress>, Client)>;
 pub(super) struct Transport {
     server: Arc<FleetLockServer>,
     client: Arc<Mutex<CachedClient>>,
+    /// The [`ALARM_HEADER`] of the last response.
+    alarms: Arc<Mutex<Option<String>>>,
     pub addresses: Option<AddressFile>,
     /// Only the agent has one.
     pub memory: Option<Arc<HubMemory>>,
@@ -81,6 +83,7 @@ impl Transport {
         Self {
             server: Arc::new(server.clone()),
             client: Arc::default(),
+            alarms: Arc::default(),
             addresses: None,
             memory: None,
         }
@@ -119,10 +122,16 @@ impl Transport {
                 response = self.send(request).await?;
             }
         }
+        *self.alarms.lock().unwrap_or_else(PoisonError::into_inner) =
+            header_text(response.headers(), ALARM_HEADER).map(str::to_owned);
         if let Some(digest) = header_text(response.headers(), NEXT_ADDRESS_HEADER) {
             Box::pin(self.learn_next_address(digest)).await;
         }
         Ok(response)
+    }
+
+    pub(super) fn alarms(&self) -> Option<String> {
+        self.alarms.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Stores the address that the hub announces, unless it is known. A failure is not reported,

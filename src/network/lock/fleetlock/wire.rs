@@ -109,6 +109,8 @@ pub const STAMP_SIGNATURE_HEADER: &str = "fleet-lock-store-signature";
 /// Hub extension: the header with the digest of the hub's next address. A client returns it once it has
 /// stored that address.
 pub const NEXT_ADDRESS_HEADER: &str = "fleet-lock-next";
+/// Hub extension: the header with the alarms that the hub's etcd has raised.
+pub const ALARM_HEADER: &str = "fleet-lock-alarm";
 
 /// The most bytes that clients read of the response to a lock or unlock request, or of any refusal.
 pub const MAX_LOCK_RESPONSE_BYTES: usize = 64 * 1024;
