@@ -183,7 +183,7 @@ fn diagnose_etcd_members(etcdctl: &Etcdctl, cluster: &EtcdCluster) -> Vec<Doctor
         let problem = member.health_problem(newest).map(|ailment| ailment.to_string());
         if member.learner {
             return Some(etcd_learner_finding(
-                admin,
+                &etcdctl.admin_at_leader(cluster),
                 member,
                 problem.as_deref(),
                 cluster.repair_fault().is_some(),

@@ -3,7 +3,7 @@
 use lockkeeper_core::text::shell_quote;
 use lockkeeper_fleet::quorum::{EtcdCluster, EtcdMember};
 
-/// What a command needs to reach the etcd under diagnosis.
+/// The options with which a command reaches the etcd under diagnosis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Etcdctl {
     pub endpoints: Vec<String>,
@@ -57,10 +57,17 @@ impl Etcdctl {
     /// Returns `etcdctl` for a repair. It uses only voters that respond, because a learner refuses such requests.
     pub(super) fn admin(&self, cluster: &EtcdCluster) -> String {
         let is_voter = |id| cluster.voters().any(|member| member.id == id && member.status.is_ok());
-        let usable =
-            cluster.endpoints.iter().filter(|one| one.member_id.clone().is_ok_and(is_voter));
-        let urls: Vec<_> = usable.map(|one| one.url.clone()).collect();
-        let urls = if urls.is_empty() { &self.endpoints } else { &urls };
+        self.admin_at(&endpoints_of(cluster, is_voter), &self.endpoints)
+    }
+
+    /// Returns `etcdctl` for a promotion. Most releases of etcd lose the login when a follower passes that on.
+    pub(super) fn admin_at_leader(&self, cluster: &EtcdCluster) -> String {
+        let Some(leader) = cluster.leader() else { return self.admin(cluster) };
+        self.admin_at(&endpoints_of(cluster, |id| id == leader.id), &leader.client_urls)
+    }
+
+    fn admin_at(&self, urls: &[String], otherwise: &[String]) -> String {
+        let urls = if urls.is_empty() { otherwise } else { urls };
         if self.needs_root {
             format!("{} --user=root", self.at(urls))
         } else {
@@ -88,6 +95,11 @@ impl Etcdctl {
             "rebootctl doctor --endpoint {endpoints}{tls} --user=root --password-file root.password"
         )
     }
+}
+
+fn endpoints_of(cluster: &EtcdCluster, is_wanted: impl Fn(u64) -> bool) -> Vec<String> {
+    let wanted = cluster.endpoints.iter().filter(|one| one.member_id.clone().is_ok_and(&is_wanted));
+    wanted.map(|one| one.url.clone()).collect()
 }
 
 pub(super) fn member_add_command(

@@ -250,6 +250,7 @@ def member_is_replaced(site: Site) -> None:
     lost.write("/etc/default/etcd", lost.read("/etc/default/etcd") + "\n".join(settings) + "\n")
     lost.run("systemctl", "start", "--no-block", "etcd")
     [promote] = site.commands("learner")
+    assert promote.count("https://") == 1, f"a follower cannot pass this on: {promote}"
     waits_for("web-3 is a learner")
     site.type(promote)
     until("web-1 reboots", lambda: first.boot_id not in (boot, None), 120, 0.5)
