@@ -25,6 +25,7 @@ from pathlib import Path
 from . import host
 from .base import CACHE
 from .fleet import Lab
+from .node import Node
 from .real_packages import RealPackages
 from .single import SingleServer
 from .ssh_server import SSH_OPTIONS
@@ -87,54 +88,34 @@ pm2 startup systemd -u {USER} --hp /home/{USER}
 """
 
 
-class CrowdedServer(SingleServer):
-    """The server, booted and at work. `settings`: more keys for lockkeeper. `disk_megabytes`: the size of its root file system."""
+class Crowd:
+    """The services, on a node whose base has `base.CROWDED`, and their users."""
 
-    def __init__(self, lab: Lab, settings: str = "", disk_megabytes: int | None = None) -> None:
-        self.packages = RealPackages("crowded", lab.say)
-        lab.repo.pose_as_debian("bookworm")
-        super().__init__(lab, lab.node("server", "crowded"))
-        self._raised: Counter[str] = Counter()
+    def __init__(self, lab: Lab, node: Node) -> None:
+        """Writes their files, before the node's first boot."""
+        self.lab, self.node = lab, node
         self._password = os.urandom(8).hex()
-        self._key = lab.dir / "ssh-key"
-        node = self.node
+        self._key = lab.dir / f"ssh-key-{node.name}"
         host.command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self._key)
         shutil.copytree(_pm2(), node.path("/usr/local/lib/node_modules"), symlinks=True)
         for path, text in (FILES | SCRIPTS).items():
             node.write(path, text, 0o755 if path in SCRIPTS else 0o644)
         host.command("chroot", node.root, "useradd", "--create-home", "--shell=/bin/bash", USER)
-        node.write(f"/home/{USER}/.ssh/authorized_keys", self._key.with_suffix(".pub").read_bytes(), 0o600)
-        if disk_megabytes:
-            node.move_to_ext4(disk_megabytes)
-        node.start()
-        node.wait_up(120)
-        self.add_library()
-        self.init([LIBRARY], settings)
+        node.write(f"/home/{USER}/.ssh/authorized_keys", Path(f"{self._key}.pub").read_bytes(), 0o600)
+
+    def set_up_services(self) -> None:
+        """Ends with a reboot, so that everything starts as it does at any later boot."""
+        node = self.node
         until("PostgreSQL is ready", lambda: node.run("pg_isready", check=False).returncode == 0)
         node.script(SET_UP.format(password=self._password), timeout=120 * PATIENCE)
-        # Now everything starts as it does at any later boot.
         node.stop()
         node.start()
         node.wait_up(120)
-        self.assert_all_works()
 
-    # ---- updates ----
-
-    def add_library(self, is_broken: bool = False) -> None:
-        """Adds a new version of the queue's library to the archive."""
+    def library(self) -> bytes:
+        """Returns a working content for `LIBRARY_FILE`."""
         [zlib] = self.node.path("/usr/lib").glob("*-linux-gnu/libz.so.1")
-        content = zlib.read_bytes().replace(b"libc.so.6", b"libx.so.6" if is_broken else b"libc.so.6")
-        self.lab.repo.files(LIBRARY, self.next_version(), {LIBRARY_FILE: content})
-
-    def add_raised(self, name: str) -> str:
-        """Adds the real package and its siblings to the archive, in a version in which all programs differ. Returns that."""
-        self._raised[name] += 1
-        debs = self.packages.raised([self.packages.installed[one] for one in self.packages.with_siblings([name])], self._raised[name])
-        for deb in debs.values():
-            self.lab.repo.add(deb.file)
-        return debs[name].version
-
-    # ---- its users ----
+        return zlib.read_bytes()
 
     def order(self) -> int:
         """Places an order through Apache, PHP-FPM and PostgreSQL, and returns its number."""
@@ -216,6 +197,54 @@ class CrowdedServer(SingleServer):
             for thread in threads:
                 thread.join()
 
+    def _connect(self, port: int) -> socket.socket:
+        connection = self.lab.net.socket()
+        try:
+            connection.settimeout(5 * PATIENCE)
+            connection.connect((self.node.address, port))
+        except OSError:
+            connection.close()
+            raise
+        return connection
+
+    def _ssh(self, flag: str) -> list[str]:
+        options = [f"-o{option}" for option in (*SSH_OPTIONS, f"UserKnownHostsFile={self.lab.dir}/known-hosts")]
+        ssh = ["ssh", flag, "-F", "/dev/null", "-i", str(self._key), *options, f"{USER}@{self.node.address}"]
+        return ["nsenter", f"--net={self.lab.net.path}", *ssh]
+
+
+class CrowdedServer(SingleServer, Crowd):
+    """The server, booted and at work. `settings`: more keys for lockkeeper. `disk_megabytes`: the size of its root file system."""
+
+    def __init__(self, lab: Lab, settings: str = "", disk_megabytes: int | None = None) -> None:
+        self.packages = RealPackages("crowded", lab.say)
+        lab.repo.pose_as_debian("bookworm")
+        node = lab.node("server", "crowded")
+        SingleServer.__init__(self, lab, node)
+        Crowd.__init__(self, lab, node)
+        self._raised: Counter[str] = Counter()
+        if disk_megabytes:
+            node.move_to_ext4(disk_megabytes)
+        node.start()
+        node.wait_up(120)
+        self.add_library()
+        self.init([LIBRARY], settings)
+        self.set_up_services()
+        self.assert_all_works()
+
+    def add_library(self, is_broken: bool = False) -> None:
+        """Adds a new version of the queue's library to the archive."""
+        content = self.library().replace(b"libc.so.6", b"libx.so.6" if is_broken else b"libc.so.6")
+        self.lab.repo.files(LIBRARY, self.next_version(), {LIBRARY_FILE: content})
+
+    def add_raised(self, name: str) -> str:
+        """Adds the real package and its siblings to the archive, in a version in which all programs differ. Returns that."""
+        self._raised[name] += 1
+        debs = self.packages.raised([self.packages.installed[one] for one in self.packages.with_siblings([name])], self._raised[name])
+        for deb in debs.values():
+            self.lab.repo.add(deb.file)
+        return debs[name].version
+
     def assert_all_works(self) -> None:
         """Every service does its work, as seen from outside; the programs run, and the firewall blocks."""
         trouble = [""]
@@ -242,21 +271,6 @@ class CrowdedServer(SingleServer):
         wait("the message arrives", lambda: self.count_mail() > before)
         wait("the programs run", lambda: all(map(self.pids, PROGRAMS)) and len(self.pids(QUEUE)) > 1)
         assert self.is_blocked(PRIVATE_PORT), "the firewall is gone: PostgreSQL can be reached from outside"
-
-    def _connect(self, port: int) -> socket.socket:
-        connection = self.lab.net.socket()
-        try:
-            connection.settimeout(5 * PATIENCE)
-            connection.connect((self.node.address, port))
-        except OSError:
-            connection.close()
-            raise
-        return connection
-
-    def _ssh(self, flag: str) -> list[str]:
-        options = [f"-o{option}" for option in (*SSH_OPTIONS, f"UserKnownHostsFile={self.lab.dir}/known-hosts")]
-        ssh = ["ssh", flag, "-F", "/dev/null", "-i", str(self._key), *options, f"{USER}@{self.node.address}"]
-        return ["nsenter", f"--net={self.lab.net.path}", *ssh]
 
 
 def _pm2() -> Path:
