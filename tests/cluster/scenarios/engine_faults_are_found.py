@@ -56,12 +56,12 @@ def good_runc_is_kept(server: Cases) -> None:
 
 
 def flushed_rules_are_repaired(server: Cases) -> None:
-    """The package's own postinst restarts nftables.service, which flushes all rules."""
+    """The package's own postinst restarts nftables.service, which flushes all rules. Even the shortest patience allows a repair."""
     packages, before = server.packages, processes(server)
     newer = packages.raised([packages.installed[name] for name in packages.with_siblings(["nftables"])], 1)
     for deb in newer.values():
         server.lab.repo.add(deb.file)
-    server.update("done", quick(60), 120)
+    server.update("done", quick(60) + 'fail_fast = "1s"\n', 120)
     assert server.node.versions(newer) == {name: deb.version for name, deb in newer.items()}, server.node.versions(newer)
     assert_container_has_network(server)
     after = processes(server)

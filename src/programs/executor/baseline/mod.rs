@@ -156,6 +156,11 @@ pub(crate) async fn check_network_baseline(
         Err(why) => return BaselineReport { problems: vec![why], ..report },
     };
     let comparison = BaselineComparison { record, now: &now, running };
+    // If no container can start, a restart of the engine would take down those that still run.
+    let isolated_engine = |fact: &BaselineFact| match fact {
+        BaselineFact::ContainerNetwork { engine, .. } => Some(*engine),
+        _ => None,
+    };
 
     for fact in facts {
         let status = comparison.judge_fact(fact);
@@ -172,7 +177,9 @@ pub(crate) async fn check_network_baseline(
                 report.lost.push(fact.clone());
             }
             BaselineFactStatus::Violated(text) => {
-                let may_come_late = comparison.may_come_late(fact);
+                let awaits_repair =
+                    isolated_engine(fact).is_some_and(|engine| !state.repaired.contains(&engine));
+                let may_come_late = awaits_repair || comparison.may_come_late(fact);
                 report.violations.push(BaselineViolation {
                     fact: fact.clone(),
                     text,
@@ -198,12 +205,8 @@ pub(crate) async fn check_network_baseline(
             let _ = context.systemd.reset_failed_units(&[owner.to_owned()]).await;
         }
     }
-    // If no container can start, a restart of the engine would take down those that still run.
-    let isolated_engine = |violation: &BaselineViolation| match violation.fact {
-        BaselineFact::ContainerNetwork { engine, .. } => Some(engine),
-        _ => None,
-    };
-    let failing: BTreeSet<_> = report.violations.iter().filter_map(isolated_engine).collect();
+    let failing: BTreeSet<_> =
+        report.violations.iter().filter_map(|violation| isolated_engine(&violation.fact)).collect();
     // One failed test may be due to the load of a boot.
     state.engines_to_repair = &failing & &state.failing_engines;
     state.failing_engines = failing;
