@@ -49,6 +49,8 @@ fn render_apt_config(dump: &str, has_mirrors: bool) -> String {
     // The hooks after `apt-get update` are meant for the system's lists, which we do not refresh,
     // and would write files next to them.
     let mut text = CLEAR_POST_UPDATE_HOOKS.to_owned();
+    // apt can hang for good when it delays the retry of one download among several (Launchpad bug 2003851).
+    text.push_str("Acquire::Retries::Delay \"false\";\n");
     let values = dump.lines().filter_map(|line| {
         let (key, value) = line.split_once(' ')?;
         Some((key, value.strip_prefix('"')?.strip_suffix("\";")?))
@@ -105,6 +107,7 @@ Acquire::IndexTargets::deb-src::Sources "";
     fn config_fetches_only_package_lists_and_extends_the_default_release() {
         let expected = r#"#clear APT::Update::Post-Invoke;
 #clear APT::Update::Post-Invoke-Success;
+Acquire::Retries::Delay "false";
 APT::Default-Release "/^bookworm(|-security|-updates)$/";
 Acquire::IndexTargets::deb::Contents-deb::DefaultEnabled "false";
 Acquire::IndexTargets::deb-src::Sources::DefaultEnabled "false";
