@@ -115,6 +115,7 @@ OUTDATED = {
     "php-site": ("bookworm", f"{MINIMAL} busybox-static needrestart nginx php-fpm postgresql"),
     "nights": ("trixie", f"{MINIMAL} ca-certificates docker-cli docker-compose docker.io nginx redis-server"),
     "crowded": ("bookworm", CROWDED),
+    "crowded-nights": ("bookworm", f"{CROWDED} ca-certificates docker-compose docker.io nginx redis-server"),
     "firewalls": ("bookworm", f"{MINIMAL} busybox-static firewalld iptables-persistent nftables"),
     "daemons-12": ("bookworm", DAEMONS),
     "daemons-13": ("trixie", DAEMONS),

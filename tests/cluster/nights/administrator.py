@@ -7,7 +7,6 @@ import shlex
 import time
 from collections.abc import Iterator
 
-from .claims import login_line
 from .server import Server
 from .site import Site
 
@@ -47,7 +46,7 @@ class Administrator:
 
     def _read(self, servers: dict[str, Server]) -> dict[str, Advice]:
         """Returns the advice by its source: the name of a server, or the id of a message."""
-        lines = {name: login_line(server) for name, server in servers.items()}
+        lines = {name: server.ask("rebootctl", "status", "--brief") for name, server in servers.items()}
         for name in filter(lines.get, lines):
             self._site.note(f"  {name}: {lines[name]}")
         messages = self._site.messages()

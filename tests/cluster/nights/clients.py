@@ -5,13 +5,16 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
+from lab.crowded import API_PORT, PRIVATE_PORT, PROGRAMS
 from lab.net import Net
 from lab.node import Node
 
 from .publisher import NGINX, REDIS, SHOP
-from .server import SHOP_PORT, Server
+from .server import NGINX_PORT, REDIS_PORT, SHOP_PORT, Server
 
 # A busy machine may be slow. One that is down does not accept the connection.
 ANSWER_SECONDS = 10
@@ -44,8 +47,23 @@ class Client:
         for thread in self._threads:
             thread.join()
 
+    def services(self) -> dict[str, Callable[[], object]]:
+        """Each with its test, which returns something false or raises `OSError` if it does not work."""
+        server, found = self._server, {NGINX: self._asks, REDIS: partial(self._writes, REDIS), SHOP: partial(self._writes, SHOP)}
+        answers = partial(self._net.answers, server.node.address)
+        if crowd := server.crowd:
+            found |= {"orders": crowd.order, "mail": lambda: crowd.send_mail() or crowd.count_mail() >= 0}
+            found |= {"firewall": lambda: not answers(PRIVATE_PORT), "api": partial(answers, API_PORT)}
+            found |= {path: partial(server.ask, "pgrep", "-f", path) for path in PROGRAMS}
+        return found | {name: partial(answers, port) for name, port in server.apps.items()}
+
     def dead_services(self) -> list[str]:
-        return [name for name, works in ((NGINX, self._asks()), (REDIS, self._writes(REDIS)), (SHOP, self._writes(SHOP))) if not works]
+        def works(test: Callable[[], object]) -> object:
+            with contextlib.suppress(OSError):
+                return test()
+            return False
+
+        return [name for name, test in self.services().items() if not works(test)]
 
     def _keep_asking(self) -> None:
         while not self._end.wait(0.2):
@@ -63,7 +81,7 @@ class Client:
 
     def _asks(self) -> bool:
         with contextlib.suppress(OSError):
-            return self._net.http(self._server.node.address, 80, "/", timeout=ANSWER_SECONDS)[0] == 200
+            return self._net.http(self._server.node.address, NGINX_PORT, "/", timeout=ANSWER_SECONDS)[0] == 200
         return False
 
     def _writes(self, service: str) -> bool:
@@ -82,7 +100,7 @@ class Client:
     def _increment(self, node: Node) -> bytes:
         with self._net.socket() as connection:
             connection.settimeout(self._net.connect_timeout)
-            connection.connect((node.address, 6379))
+            connection.connect((node.address, REDIS_PORT))
             connection.settimeout(ANSWER_SECONDS)
             connection.sendall(b"INCR writes\r\n")
             return connection.recv(100).removeprefix(b":")

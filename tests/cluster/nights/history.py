@@ -5,36 +5,18 @@ from __future__ import annotations
 import dataclasses
 import json
 import random
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .events import EVENTS, Event, Target
+from .events import EVENTS, Event, Kind
+from .setup import Setup, expect
 
-SHAPES = {
-    "single": {"web-1": "default"},
-    "pair": {"web-1": "web", "web-2": "web"},
-    "two-groups": {"web-1": "web", "web-2": "web", "test-1": "test"},
-}
-STORES = ["hub", "etcd"]
 COUNTS = range(1, 100_000)
 DAY = "day"
 # The phases of a cycle in which an event may strike.
 PHASES = ("draining", "applying", "restoring", "verifying", "undoing")
 # Enough for the longest event to end, and for the three windows that a fix may take after that.
 CALM_NIGHTS = 6
-
-
-@dataclass(frozen=True)
-class Setup:
-    shape: str
-    store: str
-    updates: str
-    reboot: str
-
-    @property
-    def groups(self) -> dict[str, str]:
-        """Each server's group, by its name."""
-        return SHAPES[self.shape]
 
 
 @dataclass(frozen=True)
@@ -58,13 +40,7 @@ class History:
     @staticmethod
     def generate(seed: int, nights: int) -> History:
         dice = random.Random(seed)
-        shape = dice.choice(["single", "single", "pair", "pair", "two-groups"])
-        setup = Setup(
-            shape=shape,
-            store="" if shape == "single" else dice.choice(STORES),
-            updates=dice.choice(["distribution", "distribution", "security"]),
-            reboot=dice.choice(["window", "window", "never"]),
-        )
+        setup = Setup.generate(dice)
         return History(seed, setup, nights, tuple(entry for night in range(1, nights + 1) for entry in _entries(dice, setup, night)))
 
     @staticmethod
@@ -82,21 +58,18 @@ class History:
         return history
 
     @staticmethod
-    def _from_head(seed: int, setup: dict[str, str], nights: int) -> History:
+    def _from_head(seed: int, setup: dict, nights: int) -> History:
         own = Setup(**setup)
-        _expect("shape", own.shape, SHAPES)
-        _expect("store", own.store, [""] if own.shape == "single" else STORES)
-        _expect("updates", own.updates, ["distribution", "security"])
-        _expect("reboot", own.reboot, ["window", "never"])
-        _expect("nights", nights, COUNTS)
+        own.validate()
+        expect("nights", nights, COUNTS)
         return History(seed, own, nights, ())
 
     def with_entry(self, entry: Entry) -> History:
-        _expect("night", entry.night, range(1, self.nights + 1))
-        _expect("event", entry.event, [event.name for event in _possible_events(self.setup)])
-        _expect("server", entry.server, self.setup.groups)
-        _expect("when", entry.when, [DAY, *PHASES])
-        _expect("lasts", entry.lasts, COUNTS)
+        expect("night", entry.night, range(1, self.nights + 1))
+        expect("event", entry.event, [event.name for event in _possible_events(self.setup)])
+        expect("server", entry.server, self.setup.groups)
+        expect("when", entry.when, [DAY, *PHASES])
+        expect("lasts", entry.lasts, COUNTS)
         return dataclasses.replace(self, entries=(*self.entries, entry))
 
     def __str__(self) -> str:
@@ -116,22 +89,17 @@ class History:
             size //= 2
 
 
-def _expect(key: str, value: object, allowed: Collection[object]) -> None:
-    if value not in allowed:
-        expected = f"from {allowed[0]} to {allowed[-1]}" if isinstance(allowed, range) else f"one of {list(allowed)}"
-        raise ValueError(f"{key} is {value!r}, but must be {expected}")
-
-
 def _possible_events(setup: Setup) -> list[Event]:
-    return [event for event in EVENTS.values() if event.target is not Target.STORE or setup.store]
+    return [event for event in EVENTS.values() if event.fits(setup)]
 
 
 def _entries(dice: random.Random, setup: Setup, night: int) -> Iterator[Entry]:
     """Trouble comes in spells, so that fixes get their three windows in between."""
     possible = _possible_events(setup)
-    good, trouble = ([event for event in possible if event.is_good == is_good] for is_good in (True, False))
+    good, bad, other = ([own for own in possible if own.kind is kind] for kind in Kind)
     is_calm = (night - 1) % (2 * CALM_NIGHTS) >= CALM_NIGHTS
-    counts = (dice.choice([0, 0, 1]), 0) if is_calm else (dice.randint(1, 2), dice.randint(1, 3))
-    for event in dice.sample(good, counts[0]) + dice.sample(trouble, counts[1]):
-        when = dice.choice(PHASES) if not event.is_good and dice.random() < event.mid_cycle else DAY
-        yield Entry(night, event.name, dice.choice(list(setup.groups)), when, dice.randint(1, 2))
+    counts = (dice.choice([0, 0, 1]), 0, 0) if is_calm else (dice.randint(1, 3), dice.choice([0, 1]), dice.randint(1, 2))
+    for event in (own for events, count in zip((good, bad, other), counts, strict=True) for own in dice.sample(events, count)):
+        when = dice.choice(PHASES) if dice.random() < event.mid_cycle else DAY
+        # A bad version needs the time to fail, to be tried again, and to reach the next machine.
+        yield Entry(night, event.name, dice.choice(list(setup.groups)), when, dice.randint(1, 2) + (event.kind is Kind.BAD_VERSION))

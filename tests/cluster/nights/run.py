@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
 from lab.fleet import Lab
 from lab.wait import PATIENCE, NoAnswer
 
 from .administrator import Administrator
-from .checker import Checker, Excuses, Violation
+from .checker import Checker
 from .clients import Client
 from .events import EVENTS, Blocks, Event, Target
 from .events.event import Steps
+from .excuses import INSTALLER, Cause, Excuses
+from .findings import Findings, Rule
 from .history import DAY, Entry, History
-from .publisher import CRASH_SECONDS, NGINX, PACKAGES, SHOP, Fault
+from .publisher import CRASH_SECONDS, NGINX, Fault
+from .rules.commands import judge_command
 from .server import Server
 from .site import Site
 
@@ -40,24 +43,28 @@ class Ongoing:
     has_switched_off: bool
 
 
-@dataclass
 class Result:
-    nights: int = 0
-    violations: list[Violation] = field(default_factory=list)
-    timeline: list[str] = field(default_factory=list)
-    figures: dict[str, int] = field(default_factory=dict)
+    def __init__(self, say: Callable[[str], None]) -> None:
+        self._say = say
+        self.nights = 0
+        self.timeline: list[str] = []
+        self.findings = Findings(self.note)
+
+    def note(self, line: str) -> None:
+        self.timeline.append(line)
+        self._say(line)
 
 
 class Run:
     """It reads lockkeeper's state only to know when to strike, and when a night is over."""
 
     def __init__(self, lab: Lab, history: History, result: Result, closers: contextlib.ExitStack) -> None:
-        self._lab, self._history, self._result = lab, history, result
-        self._site = closers.enter_context(contextlib.closing(Site(lab, history.setup, self._note)))
-        clients = {server.name: closers.enter_context(contextlib.closing(Client(lab.net, server))) for server in self._site.servers}
-        self._checker, self._administrator = Checker(self._site, clients), Administrator(self._site)
+        self._history, self._result, self._findings, self._note = history, result, result.findings, result.note
+        self._site = site = closers.enter_context(contextlib.closing(Site(lab, history.setup, history.seed, self._note)))
+        self._clients = {server.name: closers.enter_context(contextlib.closing(Client(lab.net, server))) for server in site.servers}
+        self._checker, self._administrator = Checker(site, self._clients, self._findings), Administrator(site)
         self._ongoing: list[Ongoing] = []
-        self._excuses = Excuses()
+        self._by_day = self._excuses = Excuses()
 
     def run(self, keeps_going: bool) -> None:
         for night in range(1, self._history.nights + 1):
@@ -66,41 +73,40 @@ class Run:
             entries = [entry for entry in self._history.entries if entry.night == night]
             self._pass_day(night, [entry for entry in entries if entry.when == DAY])
             self._pass_night([entry for entry in entries if entry.when != DAY])
-            self._result.figures = {
-                **self._checker.commands,
-                "messages": len(self._site.messages()),
-                "needless rollbacks": self._checker.needless_rollbacks,
-                "longest wait": self._checker.longest_wait,
-            }
-            if self._result.violations and not keeps_going:
+            self._findings.figures["messages"] = len(self._site.messages())
+            if self._findings.violations and not keeps_going:
                 return
 
     def _pass_day(self, night: int, entries: list[Entry]) -> None:
-        last_night, self._excuses = self._excuses, Excuses()
+        last_night, self._excuses = Excuses(self._by_day.all + self._excuses.all), Excuses()
         ongoing = len(self._ongoing)
         self._end_events(night)
         for own in self._ongoing:
             self._mark(own.event, own.server)
+        self._findings.chance(Rule.COMMANDS)
         for server, command in self._administrator.works(has_repaired=len(self._ongoing) < ongoing):
-            self._report(self._checker.judge_command(server, command, last_night))
+            judge_command(self._site, server, command, last_night, self._findings)
             if "rollback" in command or "reboot " in f"{command} " or "dpkg" in command:
-                self._touch(Target.SYSTEM, server)
+                self._excuse(server, Cause.UNDONE)
             if "accept" in command:
-                self._checker.accepted.add(server.name)
+                self._site.accepted.add(server.name)
             if "forget" in command:
-                self._checker.accepted |= {own.name for own in self._site.servers if not own.node.powered}
+                self._site.accepted |= {own.name for own in self._site.servers if not own.node.powered}
             if "resume" in command:
                 self._site.forbidden.discard("a halt")
         for entry in entries:
             self._begin(entry)
         self._site.check()
         self._wait_until_quiet([], hurry=True)
-        self._report(self._checker.judge_changes(self._excuses, "the day"))
+        self._checker.judge_changes(self._excuses, "the day")
 
     def _pass_night(self, strikes: list[Entry]) -> None:
-        site, only_fixes = self._site, self._history.setup.updates == "security"
-        wanted = {name: site.publisher.newest(name, only_fixes, served=True) for name in (*PACKAGES, SHOP)}
-        fixes = [site.publisher.newest(name, only_fixes=True, served=True) for name in PACKAGES]
+        site, self._by_day = self._site, self._excuses
+        # What has ended by day excuses nothing at night, but a person's rollback may wait for the window.
+        self._excuses = Excuses([own for own in self._by_day.all if own.cause is Cause.UNDONE], self._by_day.blocked)
+        for own in self._ongoing:
+            self._mark(own.event, own.server)
+        wanted, fixes = site.wanted(), [site.publisher.newest(name, only_fixes=True, served=True) for name in site.publisher.packages]
         forbidden = ", ".join(site.forbidden)
         site.set_window(is_open=True)
         self._wait_until_quiet(strikes)
@@ -108,8 +114,8 @@ class Run:
         for entry in strikes:
             self._begin(entry)
         self._wait_until_quiet([], hurry=True)
-        self._report(self._checker.judge_changes(self._excuses, forbidden))
-        self._report(self._checker.judge_morning(self._excuses, wanted, fixes))
+        self._checker.judge_changes(self._excuses, forbidden)
+        self._checker.judge_morning(self._excuses, wanted, fixes)
 
     def _begin(self, entry: Entry) -> None:
         event, [server] = EVENTS[entry.event], [own for own in self._site.servers if own.name == entry.server]
@@ -128,23 +134,21 @@ class Run:
             if own.ends > night or not can_end:
                 continue
             self._note(f"  the end of {own.event.name}")
-            self._touch(own.event.target, own.server)
+            self._excuse(own.server, own.event.cause, own.event.service)
             if not _advance(own.steps):
                 self._ongoing.remove(own)
 
-    def _touch(self, target: Target, server: Server) -> None:
-        if target is Target.SERVER:
-            self._excuses.broken.add(server.name)
-        elif target is Target.SYSTEM:
-            self._excuses.changed.add(server.name)
+    def _excuse(self, server: Server, cause: Cause | None, service: str | None = None) -> None:
+        """Without a `service`, the cause strikes the whole machine."""
+        for name in [service] if service else [INSTALLER, *self._clients[server.name].services()]:
+            if cause:
+                self._excuses.add(server.name, name, cause)
 
     def _mark(self, event: Event, server: Server) -> None:
-        self._touch(event.target, server)
-        self._excuses.has_store_failed |= event.target is Target.STORE
-        for other in self._site.servers:
-            reach = {Blocks.NOBODY: False, Blocks.SERVER: other is server, Blocks.GROUP: other.group == server.group, Blocks.ALL: True}
-            if reach[event.blocks]:
-                self._excuses.blocked.add(other.name)
+        self._excuse(server, event.cause, event.service)
+        group = [server, *self._site.partners(server)]
+        reach = {Blocks.NOBODY: [], Blocks.SERVER: [server], Blocks.GROUP: group, Blocks.ALL: self._site.servers}
+        self._excuses.blocked |= self._site.held_up_by(reach[event.blocks])
 
     def _wait_until_quiet(self, strikes: list[Entry], hurry: bool = False) -> None:
         """Begins, and removes, each of the `strikes` when its server has reached its phase."""
@@ -163,20 +167,11 @@ class Run:
                 elif now > worked + RETRY_SECONDS or not self._expects_more(verdicts, hurry):
                     return
             time.sleep(0.1)
-        self._report([Violation("progress", f"the servers do not come to rest: {phases}")])
+        self._findings.violation(Rule.PROGRESS, f"the servers do not come to rest: {phases}")
 
     def _expects_more(self, verdicts: set[str], hurry: bool) -> bool:
         releases = (self._site.publisher.all[NGINX, server.packages().get(NGINX, 0)] for server in self._site.running())
         return (not hurry and bool(verdicts & WAITING_VERDICTS)) or any(release.fault is Fault.LATER for release in releases)
-
-    def _report(self, violations: Iterable[Violation]) -> None:
-        for violation in violations:
-            self._result.violations.append(violation)
-            self._note(f"  VIOLATION ({violation.rule}): {violation.text}")
-
-    def _note(self, line: str) -> None:
-        self._result.timeline.append(line)
-        self._lab.say(line)
 
 
 def _quiet_seconds(phases: Iterable[str], hurry: bool) -> int:

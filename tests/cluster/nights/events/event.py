@@ -9,7 +9,9 @@ import enum
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from ..excuses import Cause
 from ..server import Server
+from ..setup import Setup
 from ..site import Site
 
 Steps = Iterator[None]
@@ -17,16 +19,19 @@ Action = Callable[[Site, Server], Steps | None]
 
 
 class Target(enum.Enum):
-    """What an event touches. It excuses the outages of a server that it touches.
-
-    `SYSTEM` is a server's versions or its power, so it also excuses updates and boots outside the window.
-    """
+    """Where an event happens. A server must be on for all but the first."""
 
     PUBLISHER = enum.auto()
     SERVER = enum.auto()
-    SYSTEM = enum.auto()
     STORE = enum.auto()
-    FLEET = enum.auto()
+
+
+class Kind(enum.Enum):
+    """Each kind has its share of a night's events."""
+
+    GOOD_VERSION = enum.auto()
+    BAD_VERSION = enum.auto()
+    TROUBLE = enum.auto()
 
 
 class Blocks(enum.Enum):
@@ -44,17 +49,33 @@ class Event:
     action: Action
     target: Target
     blocks: Blocks
-    is_good: bool
+    # The excuse that it gives its server. Without a service, it is for all of them.
+    cause: Cause | None
+    service: str | None
+    kind: Kind
     # The chance that it strikes during a cycle, and not by day.
     mid_cycle: float
+    needs_crowd: bool
+
+    def fits(self, setup: Setup) -> bool:
+        return (self.target is not Target.STORE or bool(setup.store)) and (setup.crowded or not self.needs_crowd)
 
 
 EVENTS: dict[str, Event] = {}
 
 
-def event(target: Target, blocks: Blocks = Blocks.NOBODY, is_good: bool = False, mid_cycle: float = 0.3) -> Callable[[Action], Action]:
+def event(
+    cause: Cause | None = None,
+    service: str | None = None,
+    blocks: Blocks = Blocks.NOBODY,
+    *,
+    target: Target = Target.SERVER,
+    kind: Kind = Kind.TROUBLE,
+    mid_cycle: float = 0.3,
+    needs_crowd: bool = False,
+) -> Callable[[Action], Action]:
     def register(action: Action) -> Action:
-        EVENTS[action.__name__] = Event(action.__name__, action, target, blocks, is_good, mid_cycle)
+        EVENTS[action.__name__] = Event(action.__name__, action, target, blocks, cause, service, kind, mid_cycle, needs_crowd)
         return action
 
     return register

@@ -5,27 +5,37 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime, timedelta
 
+from ..excuses import LOCK, Cause
 from ..publisher import NGINX, PACKAGES, REDIS, SED, SHOP
-from ..server import APT, PROJECT, Server
+from ..server import APT, COMPOSE, NGINX_PORT, Server
 from ..site import Site
-from .event import Blocks, Steps, Target, event
+from .event import Blocks, Steps, event
 
 FREEZE = "/etc/lockkeeper/conf.d/freeze.toml"
+OTHER_SERVER = f"""
+[Unit]
+Before=nginx.service
+[Service]
+ExecStart=perl -MIO::Socket -e '$$s = IO::Socket::INET->new(LocalPort => {NGINX_PORT}, Listen => 9, ReuseAddr => 1); 1 while $$s->accept'
+ExecStartPost=sleep 1
+[Install]
+WantedBy=multi-user.target
+"""
 
 
-@event(Target.SYSTEM)
+@event(Cause.BY_HAND)
 def apt_is_run_by_hand(site: Site, server: Server) -> None:
     good = [name for name in PACKAGES if name != REDIS and not site.publisher.newest(name, served=True).fault]
     server.type(f"{APT} update && {APT} install --only-upgrade {' '.join(good)}")
 
 
-@event(Target.SYSTEM, mid_cycle=0)
+@event(Cause.BY_HAND, SHOP, mid_cycle=0)
 def compose_is_run_by_hand(site: Site, server: Server) -> None:
     if not site.publisher.newest(SHOP).fault:
-        server.type(f"cd {PROJECT}; docker compose pull && docker compose up --detach")
+        server.type(f"{COMPOSE} pull && compose up --detach")
 
 
-@event(Target.FLEET)
+@event()
 def package_is_held(site: Site, server: Server) -> Steps:
     server.type(f"apt-mark hold {SED}")
     with site.holding([server], SED):
@@ -34,47 +44,57 @@ def package_is_held(site: Site, server: Server) -> Steps:
             yield
 
 
-@event(Target.FLEET, Blocks.SERVER, mid_cycle=0)
+@event(blocks=Blocks.SERVER, mid_cycle=0)
 def debconf_is_left_open(_: Site, server: Server) -> Steps:
     server.type("systemd-run --unit=forgotten flock /var/cache/debconf/config.dat sleep infinity")
     yield
     server.type("systemctl stop forgotten")
 
 
-@event(Target.SERVER, Blocks.GROUP)
+@event(Cause.BROKEN, REDIS, Blocks.GROUP)
 def redis_gets_a_typo(_: Site, server: Server) -> Steps:
     server.type("echo 'maxmemroy 1gb' >> /etc/redis/redis.conf")
     yield
     server.type("sed -i /maxmemroy/d /etc/redis/redis.conf; systemctl reset-failed redis-server; systemctl restart redis-server")
 
 
-@event(Target.SERVER, Blocks.GROUP)
+@event(Cause.BROKEN, NGINX, Blocks.GROUP)
 def nginx_gets_a_typo(_: Site, server: Server) -> Steps:
     server.node.write("/etc/nginx/conf.d/typo.conf", "gzpi on;\n")
     yield
     server.type("rm -f /etc/nginx/conf.d/typo.conf; systemctl restart nginx")
 
 
-@event(Target.SERVER, mid_cycle=0)
+@event(Cause.STOPPED, NGINX, mid_cycle=0)
 def service_is_stopped(site: Site, server: Server) -> Steps:
+    """A failing probe takes the machine out of service."""
     server.type("systemctl stop nginx")
-    with site.stopping(server, NGINX):
+    with site.holding(site.partners(server) if site.setup.probes else [], *site.publisher.names):
         yield
     server.type("systemctl start nginx")
 
 
-@event(Target.FLEET)
+@event(Cause.STOPPED, NGINX, mid_cycle=0)
+def port_is_taken_over(site: Site, server: Server) -> Steps:
+    server.node.write("/etc/systemd/system/other.service", OTHER_SERVER)
+    server.type("systemctl stop nginx; systemctl enable --now other")
+    with site.holding(site.partners(server) if site.setup.probes else [], *site.publisher.names):
+        yield
+    server.type("systemctl disable --now other; systemctl reset-failed nginx; systemctl start nginx")
+
+
+@event()
 def docker_is_pruned(_: Site, server: Server) -> None:
     server.type("docker system prune --all --force")
 
 
-@event(Target.SYSTEM, Blocks.GROUP)
+@event(Cause.POWER, blocks=Blocks.GROUP)
 def is_rebooted_by_hand(_: Site, server: Server) -> None:
     server.node.stop()
     server.switch_on()
 
 
-@event(Target.FLEET, Blocks.ALL)
+@event(blocks=Blocks.ALL)
 def freeze(site: Site, server: Server) -> Steps:
     first, last = (datetime.now(UTC).date() + timedelta(days=days) for days in (0, 2))
     if not site.setup.store:
@@ -91,7 +111,7 @@ def freeze(site: Site, server: Server) -> Steps:
     site.await_shared_settings(str(last), present=False)
 
 
-@event(Target.FLEET, Blocks.ALL)
+@event(Cause.HALTED, LOCK, Blocks.ALL)
 def halt(site: Site, server: Server) -> Steps:
     scope = "--fleet" if site.setup.store else ""
     if server.type(f"rebootctl halt --reason migration {scope}"):
@@ -101,7 +121,7 @@ def halt(site: Site, server: Server) -> Steps:
             yield
 
 
-@event(Target.SYSTEM, Blocks.GROUP, mid_cycle=0)
+@event(Cause.UNDONE, blocks=Blocks.GROUP, mid_cycle=0)
 def update_is_rolled_back_by_hand(_: Site, server: Server) -> Steps:
     if not (answer := server.type("rebootctl rollback --yes --now --json")):
         return

@@ -5,11 +5,12 @@ from __future__ import annotations
 from ..publisher import DBUS, GZIP, JEMALLOC, NGINX, PCRE, REDIS, SED, SHOP, Fault
 from ..server import Server
 from ..site import Site
-from .event import Blocks, Steps, Target, event
+from .event import Blocks, Kind, Steps, Target, event
 
-good = event(Target.PUBLISHER, is_good=True)
-bad = event(Target.PUBLISHER)
-outage = event(Target.PUBLISHER, Blocks.ALL)
+good = event(target=Target.PUBLISHER, kind=Kind.GOOD_VERSION, mid_cycle=0)
+bad = event(target=Target.PUBLISHER, kind=Kind.BAD_VERSION)
+trouble = event(target=Target.PUBLISHER)
+outage = event(blocks=Blocks.ALL, target=Target.PUBLISHER)
 
 
 def _publish_good(site: Site, name: str, is_fix: bool = True) -> None:
@@ -95,6 +96,13 @@ def library_breaks_redis(site: Site, _: Server) -> Steps:
 
 
 @bad
+def redis_comes_with_a_bad_library(site: Site, _: Server) -> Steps:
+    """The restart by its own script shows the fault, even if Redis is exempt."""
+    _publish_good(site, REDIS)
+    yield from _publish_bad(site, JEMALLOC, Fault.LIBRARY)
+
+
+@bad
 def image_does_not_start(site: Site, _: Server) -> Steps:
     yield from _publish_bad(site, SHOP, Fault.START)
 
@@ -106,7 +114,7 @@ def bad_version_is_withdrawn(site: Site, _: Server) -> Steps:
     site.publisher.withdraw(release)
 
 
-@bad
+@trouble
 def redis_converts_its_data(site: Site, _: Server) -> None:
     site.publisher.redis_series += 1
     site.publisher.release(REDIS)
@@ -134,7 +142,7 @@ def downloads_break_off(site: Site, _: Server) -> Steps:
     site.lab.repo.hang_up_on(None)
 
 
-@bad
+@trouble
 def registry_is_down(site: Site, _: Server) -> Steps:
     site.store.script("systemctl stop lab-registry")
     with site.holding(site.servers, SHOP):

@@ -7,6 +7,7 @@ import json
 
 from lab.wait import Timeout, until
 
+from ..excuses import LOCK, Cause
 from ..server import Server
 from ..site import Site
 from .event import Blocks, Steps, Target, event
@@ -18,15 +19,17 @@ http {{ server {{ listen {listen}; return 502; }} }}
 NIGHTS_TO_FORGET = 2
 HUB_TLS = "ssl; ssl_certificate /etc/lockkeeper-hub/tls.crt; ssl_certificate_key /etc/lockkeeper-hub/tls.key"
 
+outage = event(Cause.UNREACHABLE, LOCK, Blocks.ALL, target=Target.STORE)
 
-@event(Target.STORE, Blocks.ALL)
+
+@outage
 def store_is_down(site: Site, _: Server) -> Steps:
     if not site.is_store_down:
         with site.store_stopped():
             yield
 
 
-@event(Target.STORE, Blocks.ALL)
+@outage
 def store_is_cut_off(site: Site, server: Server) -> Steps:
     """The server may hold a slot, or a first trial."""
     rule = f"to {server.node.address} sport {site.store_port} blackhole"
@@ -35,7 +38,7 @@ def store_is_cut_off(site: Site, server: Server) -> Steps:
     site.store.script(f"ip rule delete {rule}")
 
 
-@event(Target.STORE, Blocks.ALL)
+@outage
 def proxy_fails(site: Site, _: Server) -> Steps:
     if not site.is_store_down:
         with site.store_stopped():
@@ -45,7 +48,7 @@ def proxy_fails(site: Site, _: Server) -> Steps:
             site.store.script("systemctl stop proxy")
 
 
-@event(Target.STORE, Blocks.ALL)
+@event(Cause.GONE, LOCK, Blocks.ALL, target=Target.STORE)
 def store_is_restored(site: Site, server: Server) -> Steps:
     """From the backup that was made when the fleet was new. It lasts some nights for each machine that it brings back."""
     if site.is_store_down:
