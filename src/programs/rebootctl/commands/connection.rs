@@ -66,20 +66,15 @@ impl LockConnection {
         &self,
         group: Option<&str>,
     ) -> Result<Vec<LockGroupDoc>, CliError> {
-        let locks = match self {
-            Self::Agent => fetch_local_agent_status().await?.locks,
-            Self::Store(store) => {
-                let groups = match group {
-                    Some(group) => vec![group.to_owned()],
-                    // A group has no lock until its first machine takes a slot.
-                    None => Box::pin(store.read_fleet())
-                        .await?
-                        .group_names()
-                        .into_iter()
-                        .map(str::to_owned)
-                        .collect(),
-                };
-                let views = store.view_groups(&groups).await?;
+        let locks = match (self, group) {
+            (Self::Agent, _) => fetch_local_agent_status().await?.locks,
+            // A group has no lock until its first machine takes a slot.
+            (Self::Store(store), None) => {
+                let fleet = Box::pin(store.read_fleet()).await?;
+                fleet.group_names().into_iter().map(|group| lock_in_fleet(&fleet, group)).collect()
+            }
+            (Self::Store(store), Some(group)) => {
+                let views = store.view_groups(&[group.to_owned()]).await?;
                 let holders = store.holder_activities(&views).await?;
                 let activity = |id: &str| holders.get(id).cloned().unwrap_or_default();
                 let doc = |(group, view): (&String, &_)| {
