@@ -120,6 +120,12 @@ impl RequestStatus {
 }
 
 impl RequestOutcome {
+    /// Returns whether a request with this `outcome` still waits. An aborted cycle is tried again.
+    #[must_use]
+    pub const fn is_pending(outcome: Option<Self>) -> bool {
+        matches!(outcome, None | Some(Self::Aborted))
+    }
+
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {

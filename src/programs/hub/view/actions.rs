@@ -240,8 +240,7 @@ impl<'a> Request<'a> {
         };
         self.groups.iter().filter_map(order).filter(|(_, order)| {
             let outcome = self.find_ordered_machine(order).and_then(|(_, status)| status?.outcome);
-            // An aborted cycle is tried again.
-            order.expires > self.now && matches!(outcome, None | Some(RequestOutcome::Aborted))
+            order.expires > self.now && RequestOutcome::is_pending(outcome)
         })
     }
 

@@ -73,9 +73,7 @@ struct StandingOrder<'a> {
 
 impl StandingOrder<'_> {
     fn is_pending(&self) -> bool {
-        self.open
-            .iter()
-            .any(|(_, machine)| matches!(machine.outcome, None | Some(RequestOutcome::Aborted)))
+        self.open.iter().any(|(_, machine)| RequestOutcome::is_pending(machine.outcome))
     }
 }
 

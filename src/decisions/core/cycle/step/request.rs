@@ -32,7 +32,7 @@ impl StateMachine<'_> {
         let order = self.state.current_order().map(|order| order.id);
         let earlier = gate::request_status(&self.state, self.policy);
         if let Some(mut earlier) = earlier.filter(|it| it.order.is_some() && order.is_none()) {
-            if matches!(earlier.outcome, None | Some(RequestOutcome::Aborted)) {
+            if RequestOutcome::is_pending(earlier.outcome) {
                 earlier.outcome = Some(RequestOutcome::Cancelled);
                 earlier.reason = "a request on the machine has replaced the order".into();
             }
