@@ -106,6 +106,23 @@ fn the_rest_of_an_entry_is_tried_again_when_a_suspect_is_replaced() {
 }
 
 #[test]
+fn a_program_that_comes_with_the_second_attempt_of_a_bad_library_is_not_blamed_for_it() {
+    for seed in 0..20 {
+        let mut dice = SeededRng::new(seed);
+        let count = 2 + dice.below(4);
+        let mut update = packages(&mut dice, count, &[Tie::Dependency]);
+        (update[0].quality, update[1].tie) = (Quality::Bad, Tie::Program);
+        update[1..].iter_mut().for_each(|later| later.version = 1);
+        let mut fleet = Fleet::new(update, seed);
+        fleet.run_night();
+        fleet.archive[1..].iter_mut().for_each(|later| later.version = 2);
+        (0..5).for_each(|_| fleet.run_night());
+        fleet.assert_all_have_the_good_versions();
+        assert!(matches!(fleet.failures(), [1..=4, 0, 0]), "seed {seed}: {:?}", fleet.failures());
+    }
+}
+
+#[test]
 fn a_version_that_damages_data_is_tried_once_more_by_one_machine() {
     for seed in 0..20 {
         let mut dice = SeededRng::new(seed);

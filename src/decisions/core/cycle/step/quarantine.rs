@@ -92,8 +92,10 @@ impl StateMachine<'_> {
         if let Some(earlier) = earlier_entry.filter(|_| entry.versions.is_empty()) {
             entry = earlier;
         } else {
+            // Beside a version that has failed before, none of the new ones is a likely cause.
+            failed.likely.retain(|_| retried.is_empty());
             let mut retry = Retry::first(&entry);
-            retry.note_failure(&entry, &failed, retries_sole_suspect);
+            retry.note_failure(&entry, &failed, retries_sole_suspect || !retried.is_empty());
             memory.local.entries.push(entry.clone());
             memory.retries.retain(|old| old.entry != entry.id);
             memory.retries.push(retry);
