@@ -21,7 +21,10 @@ use lockkeeper_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::record::{SecurityWait, WaitCause, WaitGroup};
+use super::{
+    record::{SecurityWait, WaitCause, WaitGroup},
+    update_log::UpdateLogEntry,
+};
 
 /// These keep a record small.
 const MAX_CAUSES: usize = 4;
@@ -168,6 +171,15 @@ impl PendingUpdates {
                 update.changelog_read = true;
                 update.security |= !cves.is_empty();
             }
+        }
+    }
+
+    /// Takes note of an installed update. If it has failed, and was then repaired or accepted, any of
+    /// its packages may be missing. The next check tells which.
+    pub fn record_update(&mut self, entry: &UpdateLogEntry) {
+        for package in entry.packages.iter().filter(|_| entry.reason.is_empty()) {
+            let version = package.to.as_deref().unwrap_or_default();
+            self.mark_installed(&package.name, &package.arch, version, entry.began);
         }
     }
 

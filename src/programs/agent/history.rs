@@ -162,14 +162,7 @@ impl UpdateHistory {
             warn!("cannot write the update log: {}", format_error_chain(&error));
         }
         if entry.is_installed_update() {
-            for package in &entry.packages {
-                self.stored.pending.mark_installed(
-                    &package.name,
-                    &package.arch,
-                    package.to.as_deref().unwrap_or_default(),
-                    entry.began,
-                );
-            }
+            self.stored.pending.record_update(&entry);
             self.publish_pending();
         }
         // The fleet learns of a cycle under way from the record.

@@ -28,7 +28,10 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
-use lockkeeper_packages::{self as packages, PackageError, going_back, plans};
+use lockkeeper_packages::{
+    self as packages, PackageError, going_back,
+    plans::{self, TransactionDirection, TransactionOutcome},
+};
 use lockkeeper_releases::{
     allowed::AllowedPackages,
     choose::ChannelNodeFacts,
@@ -426,7 +429,10 @@ pub fn record_plan_release_installed(
     layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<(), ChannelFollowError> {
-    let Some(source) = plans::load_plan_channel_release(layout, id)? else { return Ok(()) };
+    let Some(mut source) = plans::load_plan_channel_release(layout, id)? else { return Ok(()) };
+    // A person has accepted or repaired the failure. A check that finds nothing missing completes the release.
+    let installation = plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)?;
+    source.complete &= !matches!(installation, Some(TransactionOutcome::Failed { .. }));
     if !plans::has_rollback_started(layout, id)? {
         dirs.allow_release(&source.version)?;
     }

@@ -229,6 +229,23 @@ async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
 }
 
 #[tokio::test]
+async fn a_release_whose_failure_was_accepted_is_current_only_once_nothing_is_missing() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let (plan, layout) = (fixture.check().await.0.plan.unwrap(), &fixture.node.layout);
+    fixture.stage_and_apply(&plan).await;
+    let failed = plans::TransactionOutcome::Failed { reason: "a script has failed".to_owned() };
+    plans::store_transaction_outcome(layout, &plan.id, plans::TransactionDirection::Apply, &failed)
+        .unwrap();
+
+    channel::record_plan_release_installed(&fixture.places(), layout, &plan.id).unwrap();
+
+    let memory = fixture.places().load_release_history().unwrap();
+    assert_eq!((memory.current, memory.partial), (None, Some(Version::new(1, 0, 0))));
+    assert_eq!(current_release(&fixture.check().await.1).as_deref(), Some("1.0.0"));
+}
+
+#[tokio::test]
 async fn a_recalled_release_is_downgraded_even_if_version_0_1_installed_only_a_part_of_it() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;

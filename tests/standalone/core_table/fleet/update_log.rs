@@ -180,6 +180,19 @@ fn each_cycle_that_changes_the_machine_is_logged_with_its_outcome() {
 }
 
 #[test]
+fn a_fix_stays_pending_after_a_failed_installation_that_was_not_rolled_back() {
+    for (phases, is_pending) in [("applying", false), ("applying failed", true)] {
+        let (_, mut pending) = staged_fix();
+
+        pending.record_update(&record_cycle(phases, CycleOutcome::Done, 2).unwrap());
+        pending.remove_complete(Some(&BTreeMap::new()));
+
+        let wait = pending.security_wait(&staged_state(now(NOON, 0)));
+        assert_eq!(wait.is_some(), is_pending, "{phases}");
+    }
+}
+
+#[test]
 fn the_published_log_has_a_size_limit_and_says_what_it_lacks() {
     let mut entry = record_cycle("applying", CycleOutcome::Done, 2).unwrap();
     entry.packages.extend(vec![entry.packages[1].clone(); 300]);
