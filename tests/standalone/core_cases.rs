@@ -726,7 +726,12 @@ fn degraded_group_stays_reported_after_a_manual_check_until_it_has_recovered() {
     let check = || Event::Admin(AdminRequest::Check);
     let checking = step(&waiting, &policy, noon, check()).state;
     assert!(is_reported(&checking));
-    assert!(!is_reported(&step(&checking, &policy, noon, Event::GroupRecovered).state));
+    assert!(!is_reported(&step(&checking, &policy, noon, Event::GroupReviewed(None)).state));
+    let other_cause = Event::GroupReviewed(Some("web-3 is out of service".to_owned()));
+    let reviewed = step(&checking, &policy, noon, other_cause).state;
+    let explanation = explain_agent_state(&reviewed, &policy, noon);
+    let verdict = explanation.find(VerdictCode::GroupDegraded).unwrap();
+    assert_eq!(verdict.text, "the last attempt was aborted: web-3 is out of service");
     let in_window = step(&waiting, &policy, now(NIGHT, 10_000_000), check()).state;
     assert_eq!(in_window.phase.name(), "probing", "a check must still end the pause");
 }

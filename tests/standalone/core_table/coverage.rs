@@ -67,7 +67,7 @@ fn event_index(event: &Event) -> usize {
         Event::LossesAccepted(_) => 24,
         Event::RetryFacts(_) => 25,
         Event::Ordered { .. } => 26,
-        Event::GroupRecovered => 27,
+        Event::GroupReviewed(_) => 27,
         Event::StageDeleted => 28,
     }
 }

@@ -87,7 +87,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("stage deleted", Event::StageDeleted),
         ("names matched", Event::NamesMatched(NamedPackages::default())),
         ("no late failure", Event::LateFailure(None)),
-        ("group recovered", Event::GroupRecovered),
+        ("group recovered", Event::GroupReviewed(None)),
         ("stale drained", done(STALE_EFFECT_ID, EffectOutcome::Drained)),
     ]
 }

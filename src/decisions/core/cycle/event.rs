@@ -42,8 +42,8 @@ pub enum Event {
     PolicyChanged,
     /// A snapshot of the lock store, or the error from reading it.
     Store(Result<GroupViews, String>),
-    /// An update check has found that enough machines of this one's groups are in service.
-    GroupRecovered,
+    /// What an update check has found of this machine's groups: why too few machines are in service, or `None`.
+    GroupReviewed(Option<String>),
     /// An administrator requests a check, a reboot, an installation or a cancellation.
     Admin(AdminRequest),
     /// An administrator requests a check, and the installation of what it finds.

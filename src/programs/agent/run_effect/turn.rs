@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
-        blocker::BlockerProbeResult, event::Event, state::State, verdict::VerdictCode,
+        blocker::{BlockerProbeResult, CycleBlockerKind},
+        event::Event,
+        state::State,
+        verdict::VerdictCode,
         versions::versions_to_try,
     },
     health::Evidence,
@@ -59,13 +62,15 @@ pub(super) async fn ask_before_queueing(
     answer.ok()?.ok()?.map(as_blocker)
 }
 
-/// Tells the state machine if the fleet has held up its last attempt, and no longer would.
+/// If the fleet has held up the last attempt, tells the state machine whether it still would, and why.
 pub(super) async fn review_last_wait(context: &EffectContext, application: &Application) {
     if application.has_waited
-        && let Ok(Ok(None)) =
+        && let Ok(Ok(objection)) =
             timeout(STORE_TIMEOUT, Box::pin(context.store.apply_for_turn(application))).await
     {
-        let _ = context.inputs.send(DriverInput::Event(Event::GroupRecovered));
+        let degraded = objection.filter(|objection| objection.kind == CycleBlockerKind::Group);
+        let event = Event::GroupReviewed(degraded.map(|objection| objection.wait.why));
+        let _ = context.inputs.send(DriverInput::Event(event));
     }
 }
 

@@ -133,12 +133,16 @@ impl<'a> StateMachine<'a> {
                 self.state.store.error = Some((text, since));
             }
             // During a window, the next attempt finds that out itself, and with a roll call.
-            Event::GroupRecovered if self.state.phase != Phase::Steady => {}
-            Event::GroupRecovered => {
+            Event::GroupReviewed(_) if self.state.phase != Phase::Steady => {}
+            Event::GroupReviewed(why) => {
                 let now = self.now.mono;
-                self.state.hold_off.take_if(|old| {
+                let old = self.state.hold_off.take_if(|old| {
                     old.until <= now && old.why.has_code(VerdictCode::GroupDegraded)
                 });
+                if let Some((mut delay, why)) = old.zip(why) {
+                    delay.why.text = why.into();
+                    self.state.hold_off = Some(delay);
+                }
             }
             Event::Admin(request) => self.handle_admin_request(request),
             Event::Install(request) => self.request_installation(request),
@@ -367,7 +371,7 @@ impl<'a> StateMachine<'a> {
     }
 
     /// Clears the back-off for a manual check. The pause after an administrator cancelled a cycle
-    /// stays in force, and a degraded group stays reported until [`Event::GroupRecovered`].
+    /// stays in force, and a degraded group stays reported until [`Event::GroupReviewed`] ends that.
     fn clear_backoff(&mut self) {
         let until = self.now.mono;
         self.state.hold_off =
