@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 # Besides the services that users see, an excuse may name these parts of a server.
 INSTALLER, LOCK = "installer", "lock"
+# The ways out for a machine that is out of service. Its partners' advice is to look at its `status`.
+REPAIRS = ("systemctl", "journalctl", "rebootctl status", "rebootctl rollback", "rebootctl accept")
 
 
 class Effect(enum.Flag):
@@ -27,12 +29,12 @@ class Effect(enum.Flag):
 class Cause(enum.Enum):
     """Each has the page of the manual that names it, its effects, and the commands that it may cost the administrator."""
 
-    BROKEN = ("failed-update.md", Effect.FAILURE, ("systemctl", "journalctl", "docker", "rebootctl rollback", "rebootctl accept"))
+    BROKEN = ("failed-update.md", Effect.FAILURE, (*REPAIRS, "docker"))
     KILLED = ("quarantine.md", Effect.OUTAGE | Effect.ROLLBACK, ())
     STOPPED = ("health.md", Effect.OUTAGE | Effect.DOWN | Effect.SILENCE, ())
     UNSAVED = ("programs.md", Effect.FAILURE, ("rebootctl accept",))
     # A bad version is installed, and has passed its health check or cannot be rolled back.
-    STRANDED = ("health.md", Effect.FAILURE, ("systemctl", "journalctl", "rebootctl rollback", "rebootctl resume", "rebootctl allow"))
+    STRANDED = ("health.md", Effect.FAILURE, (*REPAIRS, "rebootctl resume", "rebootctl allow"))
     # The service is in `services.never`, so only a person's restart can prove a suspect innocent.
     EXEMPT = ("quarantine.md", Effect.NONE, ("systemctl restart",))
     DATA_STEP = ("data.md", Effect.NONE, ("rebootctl allow",))
@@ -42,7 +44,7 @@ class Cause(enum.Enum):
     BY_HAND = ("by-hand.md", Effect.OUTAGE | Effect.CHANGE, ())
     UNDONE = ("rollback.md", Effect.OUTAGE | Effect.CHANGE | Effect.ROLLBACK, ())
     NO_ROOM = ("small-servers.md", Effect.ROLLBACK, ("df", "rebootctl rollback", "rebootctl check"))
-    GONE = ("troubleshooting.md", Effect.NONE, ("rebootctl forget", "rebootctl unlock"))
+    GONE = ("troubleshooting.md", Effect.NONE, ("rebootctl forget", "rebootctl unlock", "lockkeeper-hub status"))
     UNREACHABLE = ("troubleshooting.md", Effect.NONE, ("rebootctl doctor",))
     HALTED = ("lock.md", Effect.NONE, ("rebootctl resume",))
 

@@ -15,10 +15,10 @@ from .checker import Checker
 from .clients import Client
 from .events import EVENTS, Blocks, Event, Target
 from .events.event import Steps
-from .excuses import INSTALLER, Cause, Excuses
+from .excuses import INSTALLER, LOCK, Cause, Excuses
 from .findings import Findings, Rule
 from .history import DAY, Entry, History
-from .publisher import CRASH_SECONDS, NGINX, Fault
+from .publisher import CRASH_SECONDS, NGINX, REDIS, Fault
 from .rules.commands import judge_command
 from .server import Server
 from .site import Site
@@ -88,6 +88,8 @@ class Run:
             judge_command(self._site, server, command, last_night, self._findings)
             if "rollback" in command or "reboot " in f"{command} " or "dpkg" in command:
                 self._excuse(server, Cause.UNDONE)
+            if command == f"rebootctl allow {REDIS}":
+                self._site.approved.add(server.name)
             if "accept" in command:
                 self._site.accepted.add(server.name)
             if "forget" in command:
@@ -96,6 +98,9 @@ class Run:
                 self._site.forbidden.discard("a halt")
         for entry in entries:
             self._begin(entry)
+        if self._excuses.has(Cause.UNREACHABLE):
+            # The machines cannot learn that the lock's earlier trouble has ended.
+            self._excuses.all += {own for own in last_night.all if own.service == LOCK}
         self._site.check()
         self._wait_until_quiet([], hurry=True)
         self._checker.judge_changes(self._excuses, "the day")

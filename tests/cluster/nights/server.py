@@ -151,10 +151,10 @@ class Server:
         self.node.write(path, text)
         return bool(self.type("systemctl reload lockkeeperd")) or not self.node.powered
 
-    def packages(self) -> dict[str, int]:
+    def packages(self, also_unfinished: bool = False) -> dict[str, int]:
         """The number of each package's release, if it is completely installed."""
         versions = self.node.versions(self.watched) if self.node.boot_id else {}
-        return {name: number_of(version) for name, version in versions.items() if "(" not in version}
+        return {name: number_of(version.split()[0]) for name, version in versions.items() if also_unfinished or "(" not in version}
 
     def installed(self) -> dict[str, int]:
         """The same, with the image that the shop's container has."""

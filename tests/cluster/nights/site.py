@@ -41,6 +41,8 @@ class Site:
         self.held: Counter[tuple[str, str]] = Counter()
         # The servers whose outage the administrator has accepted.
         self.accepted: set[str] = set()
+        # The servers with an approved data step that has not been tried yet.
+        self.approved: set[str] = set()
         # The reasons why no cycle may begin.
         self.forbidden: set[str] = set()
         # The ids that reinstalled servers have had.

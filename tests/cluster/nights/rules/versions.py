@@ -106,12 +106,17 @@ class VersionRules:
         return release.fault is Fault.LATER or (release.fault is Fault.LIBRARY and self._site.setup.exempt)
 
     def _excuse_bad_versions(self, server: Server, changes: list[Change], excuses: Excuses) -> None:
-        installed = [self._release(*own) for own in server.installed().items()]
+        installed = [self._release(*own) for own in (server.installed() | server.packages(also_unfinished=True)).items()]
         replaced = [self._release(own.name, own.old) for own in changes]
         converted = {own.new for own in changes if own.name == REDIS and self._converts(own)}
+        # A channel's release comes as a whole, so none of it is rolled back if it has an approved data step.
+        one_way = {(own.name, own.new) for own in changes if own.name != SHOP and server.name in self._site.approved}
+        if one_way:
+            self._site.approved.remove(server.name)
         for release in (own for own in installed + replaced if own.fault):
             victim, key = VICTIMS.get(release.name, INSTALLER), (server.name, str(release))
             has_converted = release.name == REDIS and release.number in converted
+            has_converted |= self._site.setup.has_channel and (release.name, release.number) in one_way
             is_unchecked = self._is_latent(release) or excuses.allow(Effect.DOWN, server.name, victim)
             if is_unchecked or has_converted or excuses.has(Cause.NO_ROOM, server.name):
                 self._stranded.add(key)
