@@ -483,7 +483,7 @@ interface! {
     fn ask_if_machine_is_gone as "Gone"(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
     /// Lists the services that use replaced files, and what an update would do with each.
 fn stale_services() -> Json<StaleUnitsReport>;
-/// Restarts the services that use files replaced by `plan`, after an update without a reboot.
+/// Restarts the services that use files replaced by `plan`.
     /// Waits for each restart, and restarts the agent last. Returns the services that are still
     /// stale.
     fn restart_stale_services as "RestartStale"(plan: &str) -> Json<StaleUnitsReport>;

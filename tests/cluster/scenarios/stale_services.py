@@ -1,6 +1,6 @@
 """Services that run on a library or a script which an update has replaced are restarted with it, without a
 reboot, but for one that is excluded; systemd re-executes itself; the agent is restarted in mid-cycle and goes
-on. If a service does not come up again the update is undone. A container engine asks for a reboot.
+on. If a service does not come up again the update is undone, also after a power cut. A container engine asks for a reboot.
 """
 
 import json
@@ -24,6 +24,8 @@ SERVICES = {
 }
 PROGRAMS = "/usr/lib/systemd/systemd /usr/libexec/lockkeeper/lockkeeperd"
 REPLACE = f"for file in {PROGRAMS}; do cp -p $file $file.new; mv $file.new $file; done"
+HALTED = "/var/lib/lab-halted"
+HALT_ONCE = f'DPkg::Pre-Invoke {{ "test -e {HALTED} || {{ touch {HALTED}; sleep 600; }}"; }};\n'
 SETTINGS = '[services]\nnever = ["lab-never*"]\n'
 
 
@@ -82,6 +84,21 @@ def scenario(lab: Lab) -> None:
     assert any("docker.service still uses files that were replaced" in reason for reason in reasons), reasons
     assert not any("lab-" in reason for reason in reasons), reasons
     workloads_run(lab, node)
+    bad_library_is_found_after_a_power_cut(lab, node)
+
+
+def bad_library_is_found_after_a_power_cut(lab: Lab, node: Node) -> None:
+    """The services start with the old library, which is replaced after that boot."""
+    node.script("rm /etc/systemd/system/docker.service.d/lab.conf")
+    node.write("/etc/apt/apt.conf.d/99halt", HALT_ONCE)
+    publish(lab, node, "5.0", bad=True)
+    until("apt is about to run dpkg", lambda: node.read(HALTED) is not None, 120, 0.1)
+    node.power_cut()
+    node.start()
+    node.wait_up()
+    until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 180, 0.3)
+    assert on(node, "4.0", ["lab-lib"]), "the bad library has passed the health check"
+    assert all(pids(node).values()), pids(node)
 
 
 def workloads_run(lab: Lab, node: Node) -> None:

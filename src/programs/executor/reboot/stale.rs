@@ -101,22 +101,20 @@ pub fn stale_services_reboot_evidence(
     }
 }
 
-/// Re-executes systemd and restarts stale services after an update without a reboot, and returns
-/// the services that are still stale. The agent is restarted last, because it waits for the reply.
-/// Failed restarts are logged and left for `Verify` to detect. Does nothing if the plan never
-/// started or the node has rebooted since the packages last changed.
+/// Re-executes systemd and restarts stale services after an update, and returns the services that
+/// are still stale. The agent is restarted last, because it waits for the reply. Failed restarts are
+/// logged and left for `Verify` to detect. Does nothing if the plan never started.
+///
+/// A boot during the cycle does not rule stale services out: after a power cut, the packages are
+/// installed while the services run again.
 pub async fn restart_stale_services(
     context: &ExecutorContext,
     plan: &PlanId,
 ) -> Result<StaleUnitsReport, WorkloadError> {
-    let record = record_file::load_workload_record(context)?;
-    let boot = context.systemd.current_boot_id().await?;
-    let same_boot = record.is_some_and(|record| record.boot_id == boot.0);
     let begun =
         plans::load_transaction_attempts(&context.layout, plan, TransactionDirection::Apply)? > 0;
     let (report, facts) = scan_stale_services(context).await?;
-    let is_rolled_back = context.lock_restore_progress().rollback.is_some();
-    if !(begun && (same_boot || is_rolled_back)) {
+    if !begun {
         return Ok(report);
     }
     if report.units_with_action(StaleUnitAction::Reexecute).next().is_some() {
