@@ -241,7 +241,7 @@ test-oldest: needs-lab $(DEB)
 test-look-alike: needs-lab $(DEB)
 	$(SUDO) tests/cluster/ubuntu-archive --deb $(DEB)
 
-## test-arm64: builds the programs for arm64, and runs the unit tests with qemu-user; needs micromamba
+## test-arm64: builds the programs for arm64, and runs the unit tests with qemu-user; needs rustup
 test-arm64: needs-arm64
 	scripts/test-arm64
 

@@ -18,7 +18,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     # With the runner's glibc, the programs would not start on Debian 12.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6

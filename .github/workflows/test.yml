@@ -10,7 +10,7 @@ concurrency:
   cancel-in-progress: true
 env:
   # Pinned, so that the lints of a new Rust cannot fail an unchanged tree. packages.yml builds with the same version.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   test:
     strategy:

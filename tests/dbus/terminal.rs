@@ -1,7 +1,6 @@
 //! Snapshots of `rebootctl` in a pseudo-terminal and in a pipe. The agent's replies were recorded on real
 //! machines (tests/fixtures/README.md). `BLESS=1` rewrites the snapshots. Requires `script` and `faketime`.
 #![expect(clippy::disallowed_methods, reason = "runs the program")]
-#![expect(clippy::unwrap_used, reason = "also outside of test functions")]
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf, process::Stdio};
 

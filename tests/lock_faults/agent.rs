@@ -125,8 +125,7 @@ impl Agent {
         // A delayed request can still do harm long after its agent has finished.
         let late = matches!(plan.network_fault, Some(NetworkFault::DelayedRequest(..)));
         let road = self.proxy_link.as_ref().map(|(road, _)| road.clone());
-        let proxies =
-            self.proxy_link.as_mut().map(|(_, roads)| std::mem::take(roads)).unwrap_or_default();
+        let proxies = self.proxy_link.as_mut().map_or_default(|(_, roads)| std::mem::take(roads));
         let request_in_flight = || late && road.is_some_and(|road| road.has_fault_fired());
         let turns = async {
             sleep(plan.start_delay).await;

@@ -5,7 +5,6 @@ mod crates;
 mod documents;
 mod manual;
 mod release;
-mod rust_version;
 mod scenario_parts;
 mod test_long;
 mod units;

@@ -238,8 +238,7 @@ async fn rsync_publishes_deletes_what_is_obsolete_and_refuses_an_outdated_copy()
     let mut publisher = ChannelPublisher::open(dir).unwrap();
     assert_eq!(publisher.drop_unlisted_content().unwrap(), PACKAGE_SIZE);
     publisher.commit(now).await.unwrap();
-    let summary =
-        publish_channel(dir, &target, now + Duration::from_secs(15 * 24 * 3600)).await.unwrap();
+    let summary = publish_channel(dir, &target, now + Duration::from_hours(15 * 24)).await.unwrap();
     assert_eq!((summary.new, summary.deleted.unwrap()), (3, 3));
     assert_eq!(list_channel_files(&www.join("channel")).unwrap().len(), summary.files);
     assert!(matches!(publish_channel(&old, &target, now).await, Err(UploadError::Diverged)));

@@ -552,7 +552,7 @@ fn recheck_hint_from_the_channel_sets_the_next_check() {
         usual,
         "the regular check comes before the hinted time"
     );
-    let day = Duration::from_secs(24 * 3600);
+    let day = Duration::from_hours(24);
     let slow = next(RecheckHint { wait: Some(day), ..RecheckHint::default() });
     assert!(slow + policy.check_spread >= day && slow > usual, "{slow:?}");
 }

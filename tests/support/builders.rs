@@ -79,13 +79,13 @@ pub fn nightly_schedule() -> MaintenanceSchedule {
         monthly: Vec::new(),
         months: Vec::new(),
         start: Time::constant(2, 0, 0, 0),
-        length: Duration::from_secs(4 * 3600),
+        length: Duration::from_hours(4),
         end: None,
         zone: TimeZone::UTC,
     };
     MaintenanceSchedule {
         windows: vec![window],
-        min_remaining: Duration::from_secs(15 * 60),
+        min_remaining: Duration::from_mins(15),
         ..MaintenanceSchedule::default()
     }
 }
@@ -101,11 +101,11 @@ pub fn policy(node: &str) -> Policy {
         schedule: nightly_schedule(),
         catches_up: false,
         reboots: RebootSchedule::WithUpdates,
-        reboot_overdue_after: Duration::from_secs(14 * 24 * 3600),
+        reboot_overdue_after: Duration::from_hours(14 * 24),
         livepatch_limit: Duration::ZERO,
-        first_check_delay: Duration::from_secs(7 * 60),
-        check_interval: Duration::from_secs(45 * 60),
-        check_spread: Duration::from_secs(5 * 60),
+        first_check_delay: Duration::from_mins(7),
+        check_interval: Duration::from_mins(45),
+        check_spread: Duration::from_mins(5),
         reboot_timeout: Duration::from_secs(600),
         verify_settle: Duration::from_secs(30),
         verify_timeout: Duration::from_secs(600),

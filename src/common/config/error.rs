@@ -59,7 +59,7 @@ impl ConfigError {
             None => self.file.display().to_string(),
         };
         let key = if self.key.is_empty() { String::new() } else { format!("{}: ", self.key) };
-        let help = self.help.as_deref().map(|help| format!("; {help}")).unwrap_or_default();
+        let help = self.help.as_deref().map_or_default(|help| format!("; {help}"));
         format!("{location}: {key}{}{help}", self.problem)
     }
 }

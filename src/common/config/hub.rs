@@ -147,7 +147,7 @@ pub fn load_hub_settings(path: &Path) -> Result<HubSettings, ConfigErrors> {
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
-    parse_hub_settings(path, &layer.map(|layer| layer.text).unwrap_or_default())
+    parse_hub_settings(path, &layer.map_or_default(|layer| layer.text))
 }
 
 /// Parses `text` as the hub's configuration. `path` is only used in errors.

@@ -87,7 +87,7 @@ pub enum SharedSettingError {
 /// The value is in no file, so its errors are told without a place.
 fn describe_errors(errors: &ConfigErrors) -> String {
     let texts = errors.0.iter().map(|error| {
-        let help = error.help.as_ref().map(|help| format!("; {help}")).unwrap_or_default();
+        let help = error.help.as_ref().map_or_default(|help| format!("; {help}"));
         format!("{}: {}{help}", error.key, error.problem)
     });
     texts.collect::<Vec<_>>().join(". ").trim_start_matches(": ").to_owned()
@@ -161,12 +161,8 @@ pub fn with_kept_entries(
 /// Returns the freezes of `setting`, each with the setting that is left without it.
 #[must_use]
 pub fn list_freezes(setting: &SharedSetting) -> Vec<(MaintenanceFreeze, SharedSetting)> {
-    let entries = setting
-        .toml
-        .as_deref()
-        .filter(|_| setting.key == FREEZE)
-        .map(split_list)
-        .unwrap_or_default();
+    let entries =
+        setting.toml.as_deref().filter(|_| setting.key == FREEZE).map_or_default(split_list);
     let with = |entries: &[&str]| SharedSetting {
         toml: (!entries.is_empty()).then(|| format!("[{}]", entries.join(", "))),
         ..setting.clone()

@@ -72,7 +72,7 @@ pub const SAVE_UNIT_PATTERN: &str = "lockkeeper-save-*";
 const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The timeout for programs that download packages or write a whole system image, which can take
 /// long on a slow connection or disk.
-const LONG_COMMAND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const LONG_COMMAND_TIMEOUT: Duration = Duration::from_hours(24);
 /// Size limit for standard output and for standard error. The package records of a whole repository
 /// take 50 MB.
 const MAX_COMMAND_OUTPUT_BYTES: u64 = 128 << 20;

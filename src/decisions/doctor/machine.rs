@@ -27,7 +27,7 @@ const LIST_MEMORY_USERS: &str =
 
 pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<DoctorFinding> {
     let agent_facts = machine.agent.as_ref().ok();
-    let explained = agent_facts.map(|agent| agent.verdicts.as_slice()).unwrap_or_default();
+    let explained = agent_facts.map_or_default(|agent| agent.verdicts.as_slice());
 
     let file_findings = [
         unrunnable_health_checks_finding(machine),

@@ -51,7 +51,7 @@ pub(super) fn note_finding(verdict: &Verdict) -> Option<DoctorFinding> {
 
 /// Returns a finding with the code of the verdict. A failed check or staging has the code `no-updates`.
 fn verdict_finding(code: VerdictCode, text: &Reason, since: Option<Timestamp>) -> DoctorFinding {
-    let since = since.map(|since| format!(", since {since}")).unwrap_or_default();
+    let since = since.map_or_default(|since| format!(", since {since}"));
     let found = finding(FindingCode::NoUpdates, text.clone().and(since));
     match code {
         VerdictCode::CheckFailed | VerdictCode::StageFailed => found,
@@ -108,7 +108,7 @@ fn problem_finding(problem: &Problem<'_>, detail: &Reason) -> DoctorFinding {
         ProblemKind::Halted => FindingCode::Halted,
         _ => FindingCode::FleetProblem,
     };
-    let since = problem.since.map(|since| format!(" since {since}")).unwrap_or_default();
+    let since = problem.since.map_or_default(|since| format!(" since {since}"));
     finding(code, detail.after(format!("{}{since}: ", problem.headline())))
 }
 
@@ -155,8 +155,7 @@ pub fn add_incident_findings(
                 is_reported |= others.is_empty();
             }
             if !is_reported {
-                let first =
-                    others.first().or(mine.first()).map(|one| one.text.clone()).unwrap_or_default();
+                let first = others.first().or(mine.first()).map_or_default(|one| one.text.clone());
                 added.push(told(problem_finding(problem, &text(&first))));
             }
         }

@@ -103,7 +103,7 @@ fn list_items(change: &Change, pending: &PendingUpdates, now: Timestamp) -> Vec<
             from,
             to,
             security: item.security || known.is_some_and(|known| known.update.security),
-            cves: known.map(|known| known.update.cves.clone()).unwrap_or_default(),
+            cves: known.map_or_default(|known| known.update.cves.clone()),
             waited_secs: known.and_then(|known| seconds_between(known.since, now)),
         }
     };
@@ -127,8 +127,7 @@ impl OpenCycle {
             subject: text::sanitize_and_truncate_line(&subject, 200),
             packages: state
                 .change_of(job)
-                .map(|change| list_items(&change, pending, now))
-                .unwrap_or_default(),
+                .map_or_default(|change| list_items(&change, pending, now)),
             omitted_packages: 0,
             rebooted: false,
             out_of_service_secs: None,

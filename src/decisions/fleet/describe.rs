@@ -132,11 +132,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         groups: inputs.groups.to_vec(),
         versions: inputs.versions.clone(),
         taken_back: inputs.taken_back.iter().take(MAX_NODE_RECORD_LIST_ENTRIES).cloned().collect(),
-        staged: state
-            .staged
-            .as_ref()
-            .map(|staged| count_packages(&staged.plan))
-            .unwrap_or_default(),
+        staged: state.staged.as_ref().map_or_default(|staged| count_packages(&staged.plan)),
         kept_back: PackageCount {
             all: kept_back.len(),
             security: kept_back.iter().filter(|kept| kept.security).count(),

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 pub const MISSING_MACHINES_SCHEMA: u32 = 1;
 /// Interval between scans for missing machines, unless a configured time limit needs more frequent
 /// ones.
-const MAX_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_secs(15 * 60);
+const MAX_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_mins(15);
 const MIN_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The default of `fleet.forget_after`, and the limit of a hub.
-pub const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const DEFAULT_FORGET_AFTER: Duration = Duration::from_hours(30 * 24);
 
 /// Returns whether a silence is in the last quarter before the `limit` of `fleet.forget_after`.
 #[must_use]

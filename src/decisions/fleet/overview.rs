@@ -204,8 +204,7 @@ impl FleetMachine {
     /// overdue. An agent of version 0.2 reports only with each check, and may miss one.
     #[must_use]
     pub fn from_relayed(relayed: &RelayedRecord, now: Timestamp) -> Self {
-        let timings =
-            relayed.record.report.as_ref().map(|report| report.timings).unwrap_or_default();
+        let timings = relayed.record.report.as_ref().map_or_default(|report| report.timings);
         let limit = match timings.report.map(u64::from) {
             None => 2 * u64::from(timings.check) + 60,
             Some(next) if relayed.record.service == SERVICE_STATUS_IN_SERVICE => {
@@ -329,10 +328,8 @@ impl FleetMachine {
         ) {
             status = status.and(format!("; {duplicate}"));
         }
-        let since = self
-            .last_report
-            .map(|at| format!(", since {}", text::format_utc(at)))
-            .unwrap_or_default();
+        let since =
+            self.last_report.map_or_default(|at| format!(", since {}", text::format_utc(at)));
         match self.silent_secs {
             Some(secs) => status
                 .after(format!("has not reported for {} min{since}; last status: ", secs / 60)),

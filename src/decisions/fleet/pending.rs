@@ -268,8 +268,7 @@ fn find_cause(update: &AvailableUpdate, state: &State, old_code: Option<&OldCode
     let short = |text: &str| text::sanitize_and_truncate_line(text, MAX_CAUSE_BYTES);
     if update.installed_on.is_some() {
         let clause = old_code.and_then(|all| all.get(&update.name));
-        let (text, end) =
-            clause.map(|all| (short(all), OldCodeEnd::parse(all))).unwrap_or_default();
+        let (text, end) = clause.map_or_default(|all| (short(all), OldCodeEnd::parse(all)));
         return WaitCause::OldCode { text, end };
     }
     let mut kept_back = state.preparation.kept_back.iter();

@@ -82,7 +82,7 @@ pub struct HolderActivity {
 impl From<&NodeRecord> for HolderActivity {
     fn from(record: &NodeRecord) -> Self {
         let work = record.report.as_ref().and_then(|report| report.pending_work.as_ref());
-        let subject = work.map(|work| work.subject.clone()).unwrap_or_default();
+        let subject = work.map_or_default(|work| work.subject.clone());
         Self { phase: record.phase.clone(), subject }
     }
 }

@@ -31,7 +31,7 @@ impl Table {
 
 /// Returns the cell for a value that may be unknown.
 pub(super) fn cell(value: Option<impl ToString>) -> String {
-    value.map(|value| value.to_string()).unwrap_or_default()
+    value.map_or_default(|value| value.to_string())
 }
 
 #[derive(Template)]

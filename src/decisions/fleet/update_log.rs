@@ -209,7 +209,7 @@ impl UpdateLogEntry {
         let down = self
             .out_of_service_secs
             .map(|secs| format!(", out of service for {}", format_secs(secs)));
-        let undone = self.undone.map(|at| format!(", rolled back at {at:.0}")).unwrap_or_default();
+        let undone = self.undone.map_or_default(|at| format!(", rolled back at {at:.0}"));
         format!(
             "{} ({}){rebooted}{}{undone}",
             self.kind.name(),
@@ -289,7 +289,7 @@ pub fn update_log_table(entries: &[UpdateLogEntry]) -> Table {
     for entry in entries {
         let cycle = [
             text::format_utc(entry.began),
-            entry.ended.map(text::format_utc).unwrap_or_default(),
+            entry.ended.map_or_default(text::format_utc),
             entry.kind.name().to_owned(),
             entry.subject.clone(),
             entry.outcome.name().to_owned(),

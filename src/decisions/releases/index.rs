@@ -81,14 +81,14 @@ impl ChunkIndex {
         }
         let (rows, order) = rest.split_at(count * CHUNK_ENTRY_SIZE);
         let mut builder = ChunkIndexBuilder::default();
-        for row in rows.chunks_exact(CHUNK_ENTRY_SIZE) {
+        for row in rows.as_chunks::<CHUNK_ENTRY_SIZE>().0 {
             let mut digest = [0; 32];
             digest.copy_from_slice(&row[..32]);
             let (length, compressed_length) = (read_be_u32(&row[32..36]), read_be_u32(&row[36..]));
             builder.add_chunk_to_data_file(digest, length, compressed_length)?;
         }
-        for place in order.chunks_exact(4) {
-            builder.place_chunk_in_image(read_be_u32(place))?;
+        for place in order.as_chunks().0 {
+            builder.place_chunk_in_image(u32::from_be_bytes(*place))?;
         }
         builder.build()
     }

@@ -109,7 +109,7 @@ impl NodeReleaseState {
             }
             (self.current, self.partial) = (Some(version.clone()), None);
         } else {
-            self.partial = Some(version.clone()).filter(|_| self.current.as_ref() != Some(version));
+            self.partial = (self.current.as_ref() != Some(version)).then(|| version.clone());
         }
         before != (self.current.clone(), self.partial.clone())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::Serialize;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The purpose of a channel's signing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -191,9 +191,8 @@ impl Evidence<'_, '_> {
         let no_machine = || problem(format!("it has nothing for the machines of {channel}"));
         let (since, name) = last.ok_or_else(no_machine)?;
         let untried = base.and_then(|base| self.untried_packages(release, base, machines));
-        let untried = untried
-            .map(|names| format!("; no machine of {channel} has {names}"))
-            .unwrap_or_default();
+        let untried =
+            untried.map_or_default(|names| format!("; no machine of {channel} has {names}"));
         let evidence = format!("{name} has been healthy with it since {}", format_utc(since));
         let end = since.checked_add(soak).unwrap_or(Timestamp::MAX);
         if end <= self.now {
@@ -218,7 +217,7 @@ impl Evidence<'_, '_> {
                     format!("{} has skipped it", one.name)
                 }
                 Health::Good => {
-                    let why = one.obstacle.map(|why| format!(" ({why})")).unwrap_or_default();
+                    let why = one.obstacle.map_or_default(|why| format!(" ({why})"));
                     format!("{} has not installed it yet{why}", one.name)
                 }
                 Health::Busy(why) | Health::Unknown(why) | Health::Bad(why) => {
@@ -271,7 +270,7 @@ impl Evidence<'_, '_> {
         let names = |sets: &Sets<'_>| sets.keys().map(ToString::to_string).collect();
         let systems: SystemsByRelease =
             self.catalog.releases.iter().map(|(one, sets)| (one.clone(), names(sets))).collect();
-        let pending = next.map(|next| self.pending(listing, next)).unwrap_or_default();
+        let pending = next.map_or_default(|next| self.pending(listing, next));
         let is_needed = |offer: &ReleaseOffer| {
             let runs_it = |one: &Follower<'_>| {
                 one.channel == listing.channel && one.release.as_ref() == Some(&offer.version)

@@ -26,10 +26,8 @@ use crate::{
 };
 
 const CHANNELS: [&str; 3] = ["alpha", "beta", "stable"];
-const SOAK: SoakTimes = SoakTimes {
-    ordinary: Duration::from_secs(48 * 3600),
-    security: Duration::from_secs(12 * 3600),
-};
+const SOAK: SoakTimes =
+    SoakTimes { ordinary: Duration::from_hours(48), security: Duration::from_hours(12) };
 
 /// Makes an index of entries such as `a=2;Depends: b`. One that ends with `!` is a security fix.
 fn index<S: AsRef<str>>(entries: impl IntoIterator<Item = S>) -> String {

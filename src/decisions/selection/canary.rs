@@ -331,7 +331,7 @@ impl SoakedVersions {
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn timestamp_at_hour(hours: i64) -> Timestamp {
         Timestamp::from_second(hours * 3600).unwrap()

@@ -294,7 +294,7 @@ fn deny_list_wins_and_new_dependencies_bypass_the_allow_list() {
     };
     let code = |rules: &PackageSelectionRules, name: &str, is_new| {
         let candidate = CandidatePackage { name, arch: "all", version: "1", is_new, releases: &[] };
-        rules.keep_back_reason(candidate).map(|why| why.code.to_string()).unwrap_or_default()
+        rules.keep_back_reason(candidate).map_or_default(|why| why.code.to_string())
     };
     for (name, is_new, expected) in [
         ("a", false, ""),

@@ -10,10 +10,10 @@ use jiff::{
 
 /// How far the schedule is searched for the start or end of an opening: a year, to cover every
 /// clock change, plus a month. An opening that extends further counts as unbounded.
-pub const SCHEDULE_SEARCH_HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+pub const SCHEDULE_SEARCH_HORIZON: Duration = Duration::from_hours(400 * 24);
 
 /// The maximum length of a maintenance window. Longer windows are truncated.
-pub const MAX_WINDOW_LENGTH: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub const MAX_WINDOW_LENGTH: Duration = Duration::from_hours(7 * 24);
 
 /// A day that recurs every month, such as the second Tuesday, or two days after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -178,8 +178,7 @@ pub fn status_of_container(
         return None;
     }
     let name = container.workload_name();
-    let uptime =
-        container.started.map(|at| now.duration_since(at).unsigned_abs()).unwrap_or_default();
+    let uptime = container.started.map_or_default(|at| now.duration_since(at).unsigned_abs());
     if container.running || container.restarting {
         return Some(
             if is_in_restart_loop(container.restarts, container.started, now)

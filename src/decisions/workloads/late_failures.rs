@@ -77,7 +77,7 @@ pub fn describe_crash(
     (confirmed, booted, now): (Timestamp, Timestamp, Timestamp),
 ) -> Option<String> {
     let Container { restarts, started, finished, exit_code, .. } = *container;
-    let uptime = started.map(|at| now.duration_since(at).unsigned_abs()).unwrap_or_default();
+    let uptime = started.map_or_default(|at| now.duration_since(at).unsigned_abs());
     if !container.is_started() {
         let has_crashed = !container.is_kept_up()
             && (![0, 137, 143, 255].contains(&exit_code) || container.was_ended_by_force())

@@ -76,7 +76,7 @@ impl Losses {
     pub fn faults(&self, reported: &BTreeSet<String>) -> Vec<ServiceFault> {
         let describe = |(name, since): (&String, &Timestamp)| {
             let owner = self.fact(name).and_then(BaselineFact::owning_workload);
-            let owner = owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
+            let owner = owner.map_or_default(|owner| format!(" of {owner}"));
             let text = match self.fact(name) {
                 Some(BaselineFact::Program(_) | BaselineFact::Firewall { .. }) => {
                     format!("{name} is gone")

@@ -173,7 +173,7 @@ impl RebootOutlook {
     /// Returns a message for each workload that any reboot would lose, and for each other risk.
     pub fn risk_messages(&self) -> impl Iterator<Item = String> {
         let rows = self.workloads.iter().filter(|row| row.at_risk).map(|row| {
-            let user = row.user.as_ref().map(|user| format!("{user}: ")).unwrap_or_default();
+            let user = row.user.as_ref().map_or_default(|user| format!("{user}: "));
             format!("{user}{} does not come back after a reboot: {}", row.name, row.why)
         });
         rows.chain(self.risks.iter().cloned())

@@ -104,7 +104,7 @@ mod tests {
             }
         });
         let now = Timestamp::from_second(age_secs).unwrap();
-        let found = find_callers(&processes.collect::<Vec<_>>(), Duration::from_secs(900), now);
+        let found = find_callers(&processes.collect::<Vec<_>>(), Duration::from_mins(15), now);
         (found.remote_commands.len(), found.waiting_units.len())
     }
 

@@ -6,7 +6,7 @@ use std::{fmt::Display, time::Duration};
 use serde::{Deserialize, Serialize};
 
 /// The longest time that a container may be given to become healthy.
-pub const MAX_HEALTH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub const MAX_HEALTH_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The number of characters of an invalid value that a warning quotes.
 const MAX_QUOTED_CHARS: usize = 40;

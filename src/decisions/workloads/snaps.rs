@@ -256,11 +256,11 @@ mod tests {
     #[test]
     fn own_hold_ends_and_is_told_from_an_administrators() {
         let now: Timestamp = "2026-12-01T10:00:00Z".parse().unwrap();
-        let end = hold_end(now, Duration::from_secs(2700));
+        let end = hold_end(now, Duration::from_mins(45));
         assert_eq!(end.to_string(), "2026-12-09T00:00:00Z");
-        assert!(hold_end(now, Duration::from_secs(7 * 24 * 3600)) > now + DAY * 21);
+        assert!(hold_end(now, Duration::from_hours(7 * 24)) > now + DAY * 21);
         assert_eq!(
-            [now + DAY / 12, end].map(|until| ends_soon(until, now, Duration::from_secs(2700))),
+            [now + DAY / 12, end].map(|until| ends_soon(until, now, Duration::from_mins(45))),
             [true, false]
         );
         assert_eq!(administrators_hold(Some(end), &[end], now), None);

@@ -234,7 +234,7 @@ impl MirrorTransport {
             request = request.header(header::CACHE_CONTROL, "no-cache");
         }
         if offset > 0 || end.is_some() {
-            let last = end.map(|end| (end - 1).to_string()).unwrap_or_default();
+            let last = end.map_or_default(|end| (end - 1).to_string());
             request = request.header(header::RANGE, format!("bytes={offset}-{last}"));
         }
         let response = match timeout(self.options.idle_timeout, request.send()).await {

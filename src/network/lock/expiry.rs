@@ -21,7 +21,7 @@ pub(crate) fn dates_of_chain(
     chain: &[CertificateDer<'_>],
     ca_file: Option<&Path>,
 ) -> Vec<CertificateDates> {
-    let trusted = ca_file.map(read_pem_file).unwrap_or_default();
+    let trusted = ca_file.map_or_default(read_pem_file);
     let (chain, trusted) = (parse_all(chain), parse_all(&trusted));
     let name_in_chain =
         |index| if index == 0 { name.to_owned() } else { format!("an issuer of {name}") };

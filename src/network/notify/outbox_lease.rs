@@ -89,7 +89,7 @@ pub async fn delivery_problems(
             hub.notification_delivery_problems().await
         }
         LockStore::Local(_) | LockStore::FleetLock(_) => {
-            Ok(file.map(read_outbox).unwrap_or_default().delivery_problems())
+            Ok(file.map_or_default(read_outbox).delivery_problems())
         }
     }
 }

@@ -78,7 +78,7 @@ impl NotificationSender {
     pub async fn run(self, own_fleet: impl Fn() -> Fleet) -> Infallible {
         if self.delivery.notify.destinations().is_empty() {
             let file = self.outbox_file.with_extension("alarms.json");
-            return Box::pin(raise_alarms(&self.store, self.delivery, &file, own_fleet)).await;
+            Box::pin(raise_alarms(&self.store, self.delivery, &file, own_fleet)).await;
         }
         if matches!(self.store, LockStore::FleetLock(_)) {
             // Wait for the hub's response to the first node record, which says whether the hub

@@ -73,7 +73,7 @@ pub enum BucketError {
     /// The S3 server refused a request.
     #[error(
         "{object}: {status}{}",
-        .message.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
+        .message.as_ref().map_or_default(|text| format!(": {text}"))
     )]
     Refused {
         /// The key of the S3 object that the request was for.

@@ -382,7 +382,7 @@ impl Agent {
     fn handle_admin_request(&mut self, event: Event) -> Result<Option<String>, AgentError> {
         let stalled =
             self.effect_note.clone().filter(|_| event == Event::Admin(AdminRequest::Cancel));
-        let hint = stalled.map(|verdict| format!("; {}", verdict.text)).unwrap_or_default();
+        let hint = stalled.map_or_default(|verdict| format!("; {}", verdict.text));
         Ok(self.handle_event(event)?.map(|refusal| refusal + &hint))
     }
 

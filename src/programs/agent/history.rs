@@ -103,7 +103,7 @@ impl UpdateHistory {
         self.edit(|history| {
             match news {
                 PackageNews::Installed(installed) => {
-                    let parts = installed.as_ref().map(split_inventory).unwrap_or_default();
+                    let parts = installed.as_ref().map_or_default(split_inventory);
                     let ids: Option<Vec<_>> =
                         parts.iter().map(|part| history.put_document(part)).collect();
                     history.stored.documents.inventory = ids.unwrap_or_default();
@@ -148,7 +148,7 @@ impl UpdateHistory {
                     && (earlier.is_installed_update() || earlier.undone.is_some())
             };
             entry.packages =
-                self.log.read().flatten().find(is_update).map(reverse_packages).unwrap_or_default();
+                self.log.read().flatten().find(is_update).map_or_default(reverse_packages);
         }
         if entry.ended.is_some() && !self.stored.staying.is_empty() {
             let staying = std::mem::take(&mut self.stored.staying);

@@ -30,7 +30,7 @@ pub(super) fn build_hook_cycle_info(state: &State) -> HookCycleInfo {
     let is_returning = matches!(state.phase, Phase::Returning { .. });
     let job =
         state.phase.job().map(|job| job.follows.as_deref().filter(|_| is_returning).unwrap_or(job));
-    let (plan, reason, reboots) = job.map(job_details).unwrap_or_default();
+    let (plan, reason, reboots) = job.map_or_default(job_details);
     let rollback = state.phase.job().is_some_and(Job::is_rollback);
     HookCycleInfo {
         phase: state.phase.name().to_owned(),

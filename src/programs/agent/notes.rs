@@ -57,7 +57,7 @@ pub(super) fn load_verdict_notes(state_dir: &Path) -> CheckNotes {
     )
     .ok()
     .flatten();
-    stored.map(|document| document.notes).unwrap_or_default()
+    stored.map_or_default(|document| document.notes)
 }
 
 /// Saves the informational verdicts of the last update check, if they changed. A write error is

@@ -16,7 +16,7 @@ use tracing::{debug, info};
 use super::input::DriverInput;
 
 /// Unchanged documents are looked for again after this long, in case the store has lost one.
-const DOCUMENT_RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const DOCUMENT_RECHECK_INTERVAL: Duration = Duration::from_hours(24);
 const DOCUMENT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A node record that is waiting to be published.

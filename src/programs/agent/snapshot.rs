@@ -198,8 +198,7 @@ impl AgentSnapshot {
                 .record
                 .report
                 .as_ref()
-                .map(|report| report.esm_fixes.clone())
-                .unwrap_or_default(),
+                .map_or_default(|report| report.esm_fixes.clone()),
             reboot_needed: match &self.state.reboot_needed {
                 Evidence::Yes { reasons } => reasons.clone(),
                 Evidence::No | Evidence::Unknown { .. } => Vec::new(),

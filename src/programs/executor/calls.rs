@@ -30,7 +30,7 @@ impl CallCounter {
         header: &Header<'_>,
     ) -> Result<ActiveCallGuard, Error> {
         let call = self.begin_call();
-        let method = header.member().map(ToString::to_string).unwrap_or_default();
+        let method = header.member().map_or_default(ToString::to_string);
         let denied = |why: &dyn Display| {
             warn!("{method} refused: {why}");
             Error::AccessDenied(format!("permission denied for {method}: {why}"))

@@ -197,9 +197,7 @@ impl ExecutorContext {
     /// Reads the settings again, because the executor never exits while a failed node is polled.
     /// Returns the defaults if the configuration is invalid.
     pub(super) fn current_settings(&self) -> Settings {
-        lockkeeper_config::load_config(&self.config_root)
-            .map(|loaded| loaded.settings)
-            .unwrap_or_default()
+        lockkeeper_config::load_config(&self.config_root).map_or_default(|loaded| loaded.settings)
     }
 
     /// Returns the settings for container images, or `None` if the configuration cannot be read.

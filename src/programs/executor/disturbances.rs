@@ -49,7 +49,7 @@ pub(crate) fn find_disk_faults(
     let mut found = Vec::new();
     for (mount, now) in measure_disks(&context.layout) {
         // One that was read-only all along is meant to be, and old errors stay counted after a repair.
-        let was = before.map(|before| *before.get(&mount).unwrap_or(&now)).unwrap_or_default();
+        let was = before.map_or_default(|before| *before.get(&mount).unwrap_or(&now));
         let faults = [
             (Kind::DiskFull, now.is_full, was.is_full),
             (Kind::NoInodes, now.lacks_inodes, was.lacks_inodes),

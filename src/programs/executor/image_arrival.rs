@@ -31,7 +31,7 @@ use crate::context::ExecutorContext;
 /// The unit that writes system images. Its fixed name prevents two writers from running at once.
 const IMAGE_WRITER_UNIT: &str = "lockkeeper-image.service";
 /// Long enough to download a complete system image over a slow network.
-const IMAGE_WRITE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const IMAGE_WRITE_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// A failure to receive a system image into an image slot.
 #[derive(Debug, thiserror::Error)]

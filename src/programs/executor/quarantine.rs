@@ -39,7 +39,7 @@ pub(crate) async fn replace_copy(context: &ExecutorContext, new: Quarantine) -> 
         let image = NamedVersion::new(reference, id);
         old.keep_back_reason(&image).is_some() && new.keep_back_reason(&image).is_none()
     };
-    let denied = read_image_journal(context).map(|journal| journal.denied).unwrap_or_default();
+    let denied = read_image_journal(context).map_or_default(|journal| journal.denied);
     if denied.iter().any(|image| has_left(&image.reference, &image.id)) {
         let _guard = context.retag_lock.preempt().await;
         edit_image_journal(context, |journal| {
@@ -87,7 +87,7 @@ pub(crate) async fn kernel_suspects(
     plan: Option<&PlanId>,
 ) -> Result<Vec<NamedVersion>, PackageError> {
     let planned = plan.and_then(|id| plans::load_stored_plan(layout, id).ok());
-    let planned = planned.map(|plan| plan.packages).unwrap_or_default();
+    let planned = planned.map_or_default(|plan| plan.packages);
     let suspect = |package: InstalledPackage| {
         if planned.iter().any(|change| change.name == package.binary.name) {
             Some(package.source)

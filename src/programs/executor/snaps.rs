@@ -324,7 +324,7 @@ async fn excuse_dropped_services(
     item: &ChangeItem,
 ) -> Result<(), WorkloadError> {
     let now: Vec<String> = settled_snap(item).await?.iter().flat_map(Snap::service_units).collect();
-    let before = load_started_refresh(context)?.map(|started| started.units).unwrap_or_default();
+    let before = load_started_refresh(context)?.map_or_default(|started| started.units);
     let dropped: Vec<&str> =
         before.iter().filter(|unit| !now.contains(unit)).map(String::as_str).collect();
     if dropped.is_empty() {

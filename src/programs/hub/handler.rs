@@ -138,7 +138,7 @@ impl FleetLockRequestHandler {
                 let _ = self.losses.end_recovery_if_complete().await;
             }
         };
-        let LockStore::Etcd(etcd) = &self.store else { return recovery.await };
+        let LockStore::Etcd(etcd) = &self.store else { recovery.await };
         tokio::select! {
             never = recovery => never,
             never = etcd.follow_group_changes(|group| self.room.note_change(group)) => never,

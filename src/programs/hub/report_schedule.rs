@@ -9,7 +9,7 @@ use std::{
 use tokio::time::Instant;
 
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(60);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(1800);
+const LONGEST_INTERVAL: Duration = Duration::from_mins(30);
 const TIME_BETWEEN_REPORTS: Duration = Duration::from_millis(100);
 
 /// The time of the latest report that has been scheduled.

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     const POLICY: QueueTimingPolicy = QueueTimingPolicy {
-        ticket_ttl: Duration::from_secs(660),
+        ticket_ttl: Duration::from_mins(11),
         settle: Duration::ZERO,
         retry_after: Duration::from_secs(10),
     };

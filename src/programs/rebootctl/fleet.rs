@@ -69,8 +69,7 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
                 report
                     .pending_work
                     .as_ref()
-                    .map(|wanted| format_time_ago(wanted.since, now))
-                    .unwrap_or_default(),
+                    .map_or_default(|wanted| format_time_ago(wanted.since, now)),
             ]
         });
         let [staged, kept, reboot, checked, wanted] =

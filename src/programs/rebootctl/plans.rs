@@ -149,7 +149,7 @@ pub(super) fn format_image_plan(
     details: Option<&StagedPlanDetails>,
 ) -> String {
     let slot = details.and_then(|details| details.slot);
-    let slot = slot.map(|slot| format!(", in slot {slot}")).unwrap_or_default();
+    let slot = slot.map_or_default(|slot| format!(", in slot {slot}"));
     let (name, summary, size) =
         (name_plan(plan, details), plan.summary(), format_byte_size(image.size));
     let digest = image.sha256.get(..12).unwrap_or(&image.sha256);

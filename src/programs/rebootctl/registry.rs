@@ -166,7 +166,7 @@ fn parameter<'a>(challenge: &'a str, name: &str) -> Option<&'a str> {
     let is_named = |before: &str| {
         before.strip_suffix('=').and_then(|key| key.rsplit([' ', ',']).next()) == Some(name)
     };
-    parts.chunks_exact(2).find(|pair| is_named(pair[0])).map(|pair| pair[1])
+    parts.as_chunks().0.iter().find_map(|&[before, value]| is_named(before).then_some(value))
 }
 
 fn header<'a>(response: &'a Response, name: &HeaderName) -> &'a str {

@@ -74,7 +74,7 @@ pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> S
         if halt.by == Author::Hub {
             continue;
         }
-        let until = halt.expires.map(|at| format!("{at} or ")).unwrap_or_default();
+        let until = halt.expires.map_or_default(|at| format!("{at} or "));
         let _ = if lock.more_halts.is_empty() {
             writeln!(text, "  no machine gets a slot until {until}`{resume}`")
         } else {
@@ -85,10 +85,7 @@ pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> S
         };
     }
     if let Some(error) = &lock.error {
-        let since = error
-            .since
-            .map(|at| format!(" since {}", format_time_ago(at, now)))
-            .unwrap_or_default();
+        let since = error.since.map_or_default(|at| format!(" since {}", format_time_ago(at, now)));
         let seen = lock.seen.map_or("never".to_owned(), |at| format_time_ago(at, now));
         let _ = write!(
             text,
@@ -129,7 +126,7 @@ pub fn format_group_locks(locks: &[LockGroupDoc], now: Timestamp, target: Option
 #[must_use]
 pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
     let rows = outlook.workloads.iter().map(|row| {
-        let user = row.user.as_ref().map(|user| format!("{user}: ")).unwrap_or_default();
+        let user = row.user.as_ref().map_or_default(|user| format!("{user}: "));
         let name = format!("{user}{}", row.name);
         let restore = match row.after_reboot {
             WorkloadAfterReboot::Lost => "-",

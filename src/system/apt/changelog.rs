@@ -122,7 +122,7 @@ async fn download_changelog(
     let exact = super::installed::name_arch_version_spec(package);
     let command = apt_get::apt_command_with_private_lists(layout, "apt-get");
     let done = command.args(["-qq", "changelog", &exact]).with_network().run_unchecked().await?;
-    Ok(Some(done.stdout).filter(|_| done.status.success()))
+    Ok(done.status.success().then_some(done.stdout))
 }
 
 /// Returns the changelog entries that are newer than the version `from`.

@@ -160,8 +160,11 @@ impl CpuMicrocodeInfo {
         }
         let length = read_u32_le(file, 8)? as usize;
         let table = file.get(12..12 + length)?;
-        let row =
-            table.chunks_exact(16).find(|row| read_u32_le(row, 0) == Some(self.signature()))?;
+        let row = table
+            .as_chunks::<16>()
+            .0
+            .iter()
+            .find(|&row| read_u32_le(row, 0) == Some(self.signature()))?;
         let equivalence_id = read_u16_le(row, 12)?;
         let mut rest = &file[12 + length..];
         let mut newest = None;

@@ -22,7 +22,7 @@ use super::{
 
 /// The timeout of one `apt-get update`. An update check usually runs one or two, and may take half
 /// an hour in total.
-const APT_GET_UPDATE_TIMEOUT: Duration = Duration::from_secs(12 * 60);
+const APT_GET_UPDATE_TIMEOUT: Duration = Duration::from_mins(12);
 
 /// Refreshes the private lists, and returns the lists that could not be refreshed. Their old files
 /// stay on disk, so the caller must [hide](super::stale_lists::hide_stale_lists) them before it

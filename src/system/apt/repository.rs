@@ -344,7 +344,7 @@ fn render_preferences(packages: &[PackageChange]) -> String {
     for package in packages {
         // apt does not accept `name:all` in a preferences file.
         let arch = Some(&package.arch).filter(|arch| *arch != "all");
-        let arch = arch.map(|arch| format!(":{arch}")).unwrap_or_default();
+        let arch = arch.map_or_default(|arch| format!(":{arch}"));
         let _ = write!(
             text,
             "\nPackage: {}{arch}\nPin: version {}\nPin-Priority: 1001\n",

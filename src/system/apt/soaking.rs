@@ -145,7 +145,7 @@ impl<'a> SoakingPackageStore<'a> {
     /// finished soaking. A failure only loses the saved copy, so it does not fail the update check.
     pub(super) async fn save_soaking_packages(&self, future: Result<Option<Plan>, AptError>) {
         let saved = async {
-            let mut packages = future?.map(|plan| plan.packages).unwrap_or_default();
+            let mut packages = future?.map_or_default(|plan| plan.packages);
             packages.retain(|package| {
                 (self.is_soaking(package)
                     || (package.from.is_none() && !self.has_finished_soaking(package)))

@@ -89,7 +89,7 @@ impl ChannelErrorKind {
 
 /// A failure to fetch or verify a channel or one of its files. The failed step changed nothing.
 #[derive(Debug, thiserror::Error)]
-#[error("{subject}: {kind} ({detail}){}", .advice.as_ref().map(|text| format!("; {text}")).unwrap_or_default())]
+#[error("{subject}: {kind} ({detail}){}", .advice.as_ref().map_or_default(|text| format!("; {text}")))]
 pub struct ChannelError {
     /// The file or the part of the channel that failed: `metadata/timestamp.json`, `release 2026.9.0`.
     pub subject: String,

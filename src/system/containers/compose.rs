@@ -41,7 +41,7 @@ const STANDALONE_COMPOSE_PATHS: [&str; 2] =
 /// The timeout for Compose commands that change nothing.
 pub(super) const COMPOSE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// `up` waits for health checks and migrations, which must not be cut short.
-const COMPOSE_UP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+const COMPOSE_UP_TIMEOUT: Duration = Duration::from_hours(7 * 24);
 
 /// Why Compose cannot recreate a project.
 #[derive(Debug, thiserror::Error)]

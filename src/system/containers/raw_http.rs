@@ -31,7 +31,7 @@ pub(super) async fn send(
     body: Option<&Value>,
 ) -> io::Result<Value> {
     let limit = if body.is_some() { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };
-    let body = body.filter(|body| !body.is_null()).map(Value::to_string).unwrap_or_default();
+    let body = body.filter(|body| !body.is_null()).map_or_default(Value::to_string);
     // HTTP/1.0 has no chunked encoding.
     let request = format!(
         "{method} {path} HTTP/1.0\r\nHost: engine\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",

@@ -238,7 +238,7 @@ async fn list_kept_back(
         let same = |name: &str, arch: &str, evr: &str| {
             (name, arch, evr) == (&offer.name, &offer.arch, &offer.evr)
         };
-        let packages = plan.map(|plan| plan.packages.as_slice()).unwrap_or_default();
+        let packages = plan.map_or_default(|plan| plan.packages.as_slice());
         let is_planned = packages.iter().any(|p| same(&p.name, &p.arch, &p.to));
         let is_listed = all.iter().any(|kept| same(&kept.name, &kept.arch, &kept.version));
         if !is_planned && !is_listed {

@@ -287,9 +287,9 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         id: &'a PlanId,
         package: &'a PackageChange,
     ) -> PackageFuture<'a, String> {
-        Box::pin(async move {
-            Ok(self.changelog(id, package).await?.map(|news| news.text).unwrap_or_default())
-        })
+        Box::pin(
+            async move { Ok(self.changelog(id, package).await?.map_or_default(|news| news.text)) },
+        )
     }
 
     /// Makes one attempt to install or roll back a plan, without network access. First finishes the

@@ -374,7 +374,7 @@ pub fn set_rollback_notes(
 #[must_use]
 pub fn rollback_notes(layout: &SystemPathLayout, id: &PlanId) -> Vec<String> {
     match read_plan_file::<RollbackNotesFile>(&plan_file_path(layout, id, "back-notes.json")) {
-        Ok(stored) => stored.map(|stored| stored.notes).unwrap_or_default(),
+        Ok(stored) => stored.map_or_default(|stored| stored.notes),
         Err(error) => {
             vec![format!("cannot read the list of changes that were not rolled back: {error}")]
         }

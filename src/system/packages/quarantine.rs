@@ -76,7 +76,7 @@ fn load_blamed_packages(
 ) -> Result<BlamedPackages, PackageError> {
     let file: Option<BlamedPackagesFile> =
         state_file::read_state_file(&blamed_packages_path(layout, id), 1)?;
-    Ok(file.map(|file| file.blamed).unwrap_or_default())
+    Ok(file.map_or_default(|file| file.blamed))
 }
 
 /// Returns the names of the packages of `plan`, and of others whose triggers have made its installation fail.

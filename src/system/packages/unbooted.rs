@@ -11,7 +11,7 @@ use crate::{PackageError, failing::is_failing, plans};
 
 const MARKER_FILE: &str = "unbooted.json";
 /// Limits the disk space on a machine that is never rebooted.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+const RETENTION: Duration = Duration::from_hours(30 * 24);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UnbootedMarker {

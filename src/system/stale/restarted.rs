@@ -26,7 +26,7 @@ pub fn read_restarted_units(path: &Path) -> Result<Vec<String>, StaleProcessChec
     let stored: Option<RestartedUnits> =
         state_file::read_state_file(path, RESTARTED_UNITS_SCHEMA_VERSION)?;
     let boot_id = boot::boot_id()?;
-    Ok(stored.filter(|noted| noted.boot_id == boot_id).map(|noted| noted.units).unwrap_or_default())
+    Ok(stored.filter(|noted| noted.boot_id == boot_id).map_or_default(|noted| noted.units))
 }
 
 /// Durably adds `names` to the list of restarted units. Call this before restarting them.

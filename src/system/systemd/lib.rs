@@ -80,6 +80,7 @@ impl Systemd {
         self.runtime_dir.as_deref()
     }
 
+    #[must_use]
     pub fn bus(&self) -> &zbus::Connection {
         &self.bus
     }

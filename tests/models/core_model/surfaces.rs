@@ -80,11 +80,7 @@ fn observe(world: &World, setup: &WorldConfig) -> (Fleet, Vec<OwnMachine>) {
         ..Fleet::default()
     };
     let activity = |id: &str| {
-        fleet
-            .machines
-            .get(id)
-            .map(|machine| HolderActivity::from(&*machine.record))
-            .unwrap_or_default()
+        fleet.machines.get(id).map_or_default(|machine| HolderActivity::from(&*machine.record))
     };
     for own in &mut machines {
         own.status.locks = vec![LockGroupDoc::from_group_view("default", &view, None, activity)];
@@ -122,7 +118,7 @@ fn check_machine(
         && worst.is_none_or(|worst| worst.culprits.contains(&id) || needs_person(first))
     {
         let command = |incident: Option<&Incident<'_>>| {
-            incident.map(|one| one.step.command.clone()).unwrap_or_default()
+            incident.map_or_default(|one| one.step.command.clone())
         };
         require(command(first) == command(worst), "status and the page disagree", both)?;
     }

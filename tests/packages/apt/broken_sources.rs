@@ -60,7 +60,7 @@ impl TwoSources {
 }
 
 fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
-    report.plan.as_ref().map(version_changes).unwrap_or_default()
+    report.plan.as_ref().map_or_default(version_changes)
 }
 
 /// A function that breaks a working source, and strings of which apt's error must contain at least

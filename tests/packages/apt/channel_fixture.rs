@@ -234,5 +234,5 @@ pub fn kept_back_by_release(report: &UpdateCheckReport) -> Vec<String> {
 /// Returns the text of the report's verdict with this code, or an empty one.
 pub fn concern(report: &ChannelCheckReport, code: &str) -> String {
     let found = report.verdicts().into_iter().find(|verdict| verdict.code == code);
-    found.map(|verdict| verdict.text).unwrap_or_default().into()
+    found.map_or_default(|verdict| verdict.text).into()
 }

@@ -74,7 +74,7 @@ impl DebianHost {
         // This machine has no security archive.
         let notes = report.notes.iter().filter(|note| note.code != "no-security-source");
         let notes = notes.map(|note| note.text.to_string()).collect();
-        (report.plan.as_ref().map(version_changes).unwrap_or_default(), notes)
+        (report.plan.as_ref().map_or_default(version_changes), notes)
     }
 
     async fn refusal_before_drain(&self, plan: &Plan) -> Option<String> {

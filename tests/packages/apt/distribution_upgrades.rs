@@ -33,8 +33,8 @@ async fn check_origins(system: &System, origins: AllowedOrigins) -> (Vec<String>
     let UpdateCheckReport { plan, kept_back, .. } = report;
     let mut too_new =
         kept_back.into_iter().filter(|kept| kept.why.code == KeepBackCode::NewRelease);
-    let text = too_new.next().map(|kept| kept.why.text).unwrap_or_default();
-    (plan.as_ref().map(version_changes).unwrap_or_default(), text.into())
+    let text = too_new.next().map_or_default(|kept| kept.why.text);
+    (plan.as_ref().map_or_default(version_changes), text.into())
 }
 
 #[tokio::test]

@@ -200,7 +200,7 @@ async fn a_dkms_failure_keeps_back_only_the_kernel_and_quotes_the_hook() {
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
 
     let report = check(&system.layout).await.unwrap();
-    assert_eq!(report.plan.as_ref().map(version_changes).unwrap_or_default(), ["app 1.0 1.1"]);
+    assert_eq!(report.plan.as_ref().map_or_default(version_changes), ["app 1.0 1.1"]);
     let kept: Vec<_> = report.kept_back.iter().map(|k| (&*k.name, k.why.code.as_str())).collect();
     assert_eq!(kept, [("linux-image-99-lab", "quarantined"), ("linux-image-lab", "needs")]);
     let why = &report.kept_back[0].why.text;

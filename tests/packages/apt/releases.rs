@@ -196,7 +196,7 @@ async fn expired_channel_metadata_blocks_all_installs() {
     let blocker = find_blocker(expiry).unwrap();
     assert!(blocker.starts_with("the channel metadata for release 1.0.0 expired at "), "{blocker}");
     // Metadata is valid for two weeks, so metadata signed three weeks ago has expired.
-    let long_ago = clock::wall_clock_now() - Duration::from_secs(21 * 24 * 3600);
+    let long_ago = clock::wall_clock_now() - Duration::from_hours(21 * 24);
     fixture.publisher().refresh_signatures(long_ago).await.unwrap();
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);

@@ -19,7 +19,7 @@ use super::{
     version_changes,
 };
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 async fn check(system: &System, only: &[&str]) -> Result<UpdateCheckReport, PackageError> {
     let Settings { packages, containers, download, .. } = Settings::default();

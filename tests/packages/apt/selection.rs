@@ -24,7 +24,7 @@ fn kept_back_lines(report: &UpdateCheckReport) -> Vec<String> {
 }
 
 fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
-    report.plan.as_ref().map(version_changes).unwrap_or_default()
+    report.plan.as_ref().map_or_default(version_changes)
 }
 
 /// Returns the updates that plain `apt-get upgrade` would install, as `name old new`. Tests compare

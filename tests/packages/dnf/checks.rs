@@ -83,7 +83,7 @@ async fn selection_rules_exclude_packages_and_keep_back_their_dependants() {
         let layout = &system.layout;
         async move {
             let report = check_with(layout, change).await.unwrap();
-            let plan = report.plan.map(|plan| version_changes(&plan)).unwrap_or_default();
+            let plan = report.plan.map_or_default(|plan| version_changes(&plan));
             (plan.join(", "), kept_back_lines(&report.kept_back).join(", "))
         }
     };

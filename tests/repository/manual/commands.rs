@@ -11,7 +11,7 @@ use lockkeeper_hub::manage::cli::HubCommand;
 use super::{EXIT_CODES, assert_generated, rebootctl_command};
 
 fn to_markdown(help: Option<&StyledStr>) -> String {
-    let text = help.map(ToString::to_string).unwrap_or_default();
+    let text = help.map_or_default(ToString::to_string);
     format!("{}.", text.trim_end_matches('.')).replace('|', "\\|")
 }
 
@@ -21,7 +21,7 @@ fn render_row(argument: &Arg) -> String {
     let names = argument.get_value_names().into_iter().flatten().map(Str::as_str);
     let value =
         if choices.is_empty() { names.collect::<Vec<_>>().join(" ") } else { choices.join("|") };
-    let value = Some(value).filter(|_| argument.get_action().takes_values());
+    let value = argument.get_action().takes_values().then_some(value);
     let long = argument.get_long().map(|long| format!("--{long}"));
     let words: Vec<_> = long.into_iter().chain(value.clone()).collect();
     let default = argument.get_default_values().first().filter(|_| value.is_some());

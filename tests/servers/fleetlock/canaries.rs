@@ -34,8 +34,9 @@ async fn publish_read_and_forget(store: &LockStore) -> LockStore {
     {
         agent.publish_canary_record(group, node, &verified(node, version)).await.unwrap();
     }
-    assert!(
-        agent.canary_records("canary").await.unwrap() == [verified("a", "2"), verified("b", "1")]
+    assert_eq!(
+        agent.canary_records("canary").await.unwrap(),
+        [verified("a", "2"), verified("b", "1")]
     );
 
     let (node, record) = ("a".to_owned(), Arc::new(NodeRecord::default()));
@@ -60,7 +61,7 @@ async fn the_embedded_store_keeps_canary_records_across_a_restart() {
     // The running hub keeps its database locked, so open the same records with another database.
     let again = open_embedded_lock_store(&dir.path().join("s.other"), NO_DELAY_POLICY.ticket_ttl);
     let records = LockStore::Local(again.unwrap()).canary_records("canary").await.unwrap();
-    assert!(records == [verified("b", "1")]);
+    assert_eq!(records, [verified("b", "1")]);
 
     fs::write(dir.path().join("s.canaries/canary@b.json"), "{").unwrap();
     let error = agent.canary_records("canary").await.unwrap_err();

@@ -33,7 +33,7 @@ fn a_missing_file_and_the_shipped_file_yield_the_defaults() {
     assert_eq!(load(&shipped_config()).unwrap(), HubSettings::default());
     assert!(HubSettings::default().listen.ip().is_loopback());
     // Zincati polls every 300 s, plus up to 10% jitter.
-    assert!(HubSettings::default().ticket_ttl >= Duration::from_secs(2 * 330));
+    assert!(HubSettings::default().ticket_ttl >= Duration::from_mins(11));
 }
 
 #[test]

@@ -238,7 +238,7 @@ fn messages_are_added_once_and_bad_ones_change_nothing() {
         added
             .map(|()| (hub.settings.notify.destinations().len(), files(dir.path()) != before))
             .map_err(|error| {
-                assert!(files(dir.path()) == before);
+                assert_eq!(files(dir.path()), before);
                 error.to_string()
             })
     };

@@ -123,7 +123,7 @@ async fn a_client_can_neither_use_nor_release_a_manual_lock_on_its_id() {
 
 #[tokio::test]
 async fn a_client_that_polls_once_a_day_does_not_block_a_free_slot() {
-    let (day, second) = (Duration::from_secs(24 * 3600), Duration::from_secs(1));
+    let (day, second) = (Duration::from_hours(24), Duration::from_secs(1));
     let rules = QueueTimingPolicy { ticket_ttl: day, retry_after: second, ..NO_DELAY_POLICY };
     let dir = tempfile::tempdir().unwrap();
     let database = lockkeeper_hub::database::open_embedded_lock_store(

@@ -13,7 +13,7 @@ use super::lab::{
     ChannelFixture, forge_metadata, load_key_pair, public_key_entry, restore_files, snapshot_files,
 };
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 #[tokio::test]
 async fn replayed_older_metadata_is_rejected() {

@@ -230,5 +230,5 @@ async fn invalid_image_release_is_rejected_before_the_image_is_packed() {
         assert!(stderr.contains(expected), "{stderr}");
     }
     assert!(!channel_dir.join("image.part").exists());
-    assert!(super::lab::snapshot_files(&channel_dir.join("public/targets")) == before);
+    assert_eq!(super::lab::snapshot_files(&channel_dir.join("public/targets")), before);
 }

@@ -323,8 +323,7 @@ impl MockServerState {
             }
         }
         (node.status, node.granted) = (UpdateStatus::Granted, Some(package.clone()));
-        let poll =
-            self.poll_seconds.map(|poll| format!(" PollInterval=\"{poll}\"")).unwrap_or_default();
+        let poll = self.poll_seconds.map_or_default(|poll| format!(" PollInterval=\"{poll}\""));
         let update = format!(
             "<updatecheck status=\"ok\"{poll}><urls><url codebase=\"http://localhost/\"/></urls>\
              <manifest version=\"{package}\"><packages><package name=\"none\" size=\"0\" required=\"true\"/>\

@@ -18,7 +18,7 @@ use super::{
     lab::{ChannelFixture, DOWNLOAD_OPTIONS, new_node},
 };
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 fn copy_dir(from: &Path, to: &Path) {
     #[expect(clippy::disallowed_methods, reason = "copies a directory with cp, as a user would")]

@@ -12,7 +12,7 @@ use super::{
     lab::ChannelFixture,
 };
 
-const AFTER_THE_SIGNATURES: Duration = Duration::from_secs(15 * 24 * 3600);
+const AFTER_THE_SIGNATURES: Duration = Duration::from_hours(15 * 24);
 
 fn count_files(base: &Path, ending: &str) -> usize {
     list_channel_files(base).unwrap().iter().filter(|file| file.ends_with(ending)).count()

@@ -73,7 +73,7 @@ async fn check_as_executor(lab: &ChannelFixture) -> Result<ChannelCheckResult, C
 }
 
 fn target_version(check: &ChannelCheckResult) -> String {
-    check.report.target.as_ref().map(ToString::to_string).unwrap_or_default()
+    check.report.target.as_ref().map_or_default(ToString::to_string)
 }
 
 #[tokio::test]

@@ -214,7 +214,7 @@ fn informal_spellings_of_values_are_accepted() {
         assert_eq!(window(&format!("start = {start}\nlength = \"4 hours\"")).start, clock);
     }
     let night = window("start = \"22:00\"\nend = \"06:00\"\ndays = [\"last fri\", \"2nd tue\"]");
-    assert_eq!((night.length, night.end), (Duration::from_secs(8 * 3600), Some(time(6, 0, 0, 0))));
+    assert_eq!((night.length, night.end), (Duration::from_hours(8), Some(time(6, 0, 0, 0))));
     let monthly = [(2, Weekday::Tuesday), (-1, Weekday::Friday)];
     assert_eq!(
         night.monthly,

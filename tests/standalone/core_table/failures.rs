@@ -158,7 +158,7 @@ fn finish_check_that_offers_the_plan(state: &mut State) {
     state.preparation = staged_state(state.entered).preparation;
     state.preparation.last_ok = Some(state.entered.wall);
     state.preparation.offered = Some(plan(0).id);
-    state.preparation.next_check = state.entered.mono.plus(Duration::from_secs(86_400));
+    state.preparation.next_check = state.entered.mono.plus(Duration::from_hours(24));
 }
 
 /// Ends a cycle that is in the phase `Confirming`, and returns the node's verdict.

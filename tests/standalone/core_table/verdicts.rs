@@ -196,8 +196,7 @@ fn waiting_cases() -> Vec<VerdictCase> {
         set_at: None,
     };
     let frozen = MaintenanceSchedule { freezes: vec![freeze], ..nightly_schedule() };
-    let spread =
-        MaintenanceSchedule { spread: Duration::from_secs(4 * 3600), ..nightly_schedule() };
+    let spread = MaintenanceSchedule { spread: Duration::from_hours(4), ..nightly_schedule() };
     let mut held_off = staged_state(time_in_window());
     let why = Verdict::new(VerdictCode::Inhibited, "shutdown is inhibited: backup")
         .with_start_time(wall(NIGHT));

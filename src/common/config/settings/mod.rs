@@ -165,7 +165,7 @@ impl Settings {
         // The hash covers `Debug` output: renaming a variant or field of these values changes it.
         // Without a minimum age it is the same as in earlier versions, so staged plans stay valid.
         let age = Some(self.packages.minimum_age()).filter(|age| *age != MinimumAge::default());
-        let age = age.map(|age| format!("{age:?}")).unwrap_or_default();
+        let age = age.map_or_default(|age| format!("{age:?}"));
         let unused =
             Some(self.packages.remove_unused).filter(|unused| *unused != UnusedPolicy::None);
         let unused = unused.map_or("", UnusedPolicy::name);

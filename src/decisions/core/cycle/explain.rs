@@ -116,7 +116,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
         return awaited;
     }
     let at = state.entered.wall;
-    let job = state.phase.job().map(describe_job).unwrap_or_default();
+    let job = state.phase.job().map_or_default(describe_job);
     let mut verdict = match &state.phase {
         Phase::Steady => return idle_phase_verdict(state, policy, now),
         Phase::Queued { .. } => return queued_verdict(state, policy, &job, at),
@@ -185,7 +185,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
         Phase::Failed { job, cause, reason, halted, .. } => {
             let next = describe_way_out_of_failure(state, policy, job, *cause, *halted);
             let now = state.obstacle.as_ref().and_then(|obstacle| obstacle.now.clone());
-            let now = now.map(|now| now.and("; at first: ")).unwrap_or_default();
+            let now = now.map_or_default(|now| now.and("; at first: "));
             let failure = reason.after(now).after(format!("{}: ", name_cycle_failure(job)));
             Verdict::new(Code::Failed, failure.and(format!("; {next}")))
         }
@@ -448,7 +448,7 @@ fn reboot_need_unknown_verdict(state: &State) -> Option<Verdict> {
 
 /// An update check counts as slow after this long. Checks normally take seconds, or a minute or two
 /// on a slow link.
-const SLOW_UPDATE_CHECK_THRESHOLD: Duration = Duration::from_secs(5 * 60);
+const SLOW_UPDATE_CHECK_THRESHOLD: Duration = Duration::from_mins(5);
 
 /// Reports an update check that is taking unusually long, so that a hang does not go unnoticed.
 fn slow_update_check_verdict(state: &State, now: Now) -> Option<Verdict> {

@@ -63,8 +63,7 @@ pub fn join_sentences_within_limit(sentences: &[impl Borrow<str>], max_bytes: us
     let mut distinct =
         sentences.iter().map(Borrow::borrow).filter(|sentence| seen.insert(*sentence)).peekable();
     let room = max_bytes.saturating_sub("; and 9999 more".len());
-    let mut text =
-        distinct.next().map(|first| shorten_by_cutting_middle(first, room)).unwrap_or_default();
+    let mut text = distinct.next().map_or_default(|first| shorten_by_cutting_middle(first, room));
     while let Some(next) = distinct.next_if(|next| text.len() + 2 + next.len() <= room) {
         text = format!("{text}; {next}");
     }

@@ -35,7 +35,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     let request = deferral::active_request(state);
     let rehearsal = request.is_some_and(|request| request.rehearsal);
     if let Some(rollback) = pending_rollback(state).filter(|_| !rehearsal) {
-        let own = rollback.change.as_deref().map(Job::for_change).unwrap_or_default();
+        let own = rollback.change.as_deref().map_or_default(Job::for_change);
         return Some(Job {
             purpose: JobPurpose::Rollback,
             plan: Some(rollback.plan.clone()),
@@ -80,7 +80,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     let image = plan.is_some_and(|plan| plan.image.is_some());
     Some(Job {
         purpose: if rehearsal { JobPurpose::Rehearsal } else { JobPurpose::Update },
-        kind: plan.map(Plan::kind).unwrap_or_default(),
+        kind: plan.map_or_default(Plan::kind),
         plan: plan.map(|plan| plan.id.clone()),
         reason: reasons.join(", "),
         always_reboot: request.is_some(),

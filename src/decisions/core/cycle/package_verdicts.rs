@@ -69,7 +69,7 @@ pub(super) fn quarantined_verdict(state: &State) -> Option<Verdict> {
         if waiting.iter().any(|kept| kept.security) { "a security update" } else { "an update" };
     let names = crate::text::abbreviated_list(names, MAX_NAMED_PACKAGES);
     let retry = state.quarantine.retries.iter().find_map(Retry::outlook);
-    let retry = retry.map(|retry| format!(", but this machine {}", retry.text)).unwrap_or_default();
+    let retry = retry.map_or_default(|retry| format!(", but this machine {}", retry.text));
     let text = first.why.text.after(format!("{kind} is kept back ({names}){retry}: "));
     let entries = state.quarantine.entries();
     let awaited = entries

@@ -94,7 +94,7 @@ impl LateFailure {
     }
 
     pub(crate) fn kind(&self) -> ChangeKind {
-        self.change.as_ref().map(|change| change.kind).unwrap_or_default()
+        self.change.as_ref().map_or_default(|change| change.kind)
     }
 
     /// Returns whether `change` has another version of a suspect.

@@ -108,8 +108,7 @@ impl SemaphoreChange {
     /// Builds the history entry for this change. `before` is the semaphore before the change.
     #[must_use]
     pub fn history_entry(&self, before: &GroupSemaphore, at: Timestamp) -> LockHistoryEntry {
-        let holder_name =
-            |node: &str| before.holder(node).map(|h| h.name.clone()).unwrap_or_default();
+        let holder_name = |node: &str| before.holder(node).map_or_default(|h| h.name.clone());
         let (action, node, name) = match &self.op {
             SemaphoreAdminOp::SetMax(max) => {
                 (LockHistoryAction::MaxSet, String::new(), format!("{} -> {max}", before.max))

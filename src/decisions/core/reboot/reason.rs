@@ -88,7 +88,7 @@ impl fmt::Display for RebootReason<'_> {
             Self::Package(name) => write!(f, "{name}{PACKAGE_REBOOT_REASON_SUFFIX}"),
             Self::Service(name) => write!(f, "{name}{SERVICE_REBOOT_REASON_SUFFIX}"),
             Self::Kernel { next, version, running } => {
-                let version = version.map(|version| format!(" as {version}")).unwrap_or_default();
+                let version = version.map_or_default(|version| format!(" as {version}"));
                 write!(f, "kernel {next} is installed{version}, {running} runs")
             }
             Self::Livepatched => f.write_str(LIVEPATCHED),

@@ -23,7 +23,7 @@ use self::{
 use super::overview::Fleet;
 
 /// How far the forecast on the page and in a digest looks ahead.
-pub const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+pub const DAY: std::time::Duration = std::time::Duration::from_hours(24);
 
 /// The note on assumptions that accompanies every forecast.
 pub(crate) const FORECAST_ASSUMPTIONS: &str = "This forecast is based on what is staged now, each machine's windows, freezes and spread, the groups' slots, \
@@ -103,10 +103,8 @@ impl OutageForecast {
         } else {
             format!(", and {} after that", self.later)
         };
-        let done = self
-            .done
-            .map(|at| format!(" The last should be back at about {at}."))
-            .unwrap_or_default();
+        let done =
+            self.done.map_or_default(|at| format!(" The last should be back at about {at}."));
         format!("{first} should be out of service before {}{later}.{done}", self.until)
     }
 

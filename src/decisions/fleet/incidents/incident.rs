@@ -43,7 +43,6 @@ impl<'a> Incident<'a> {
         !self.is_pending && !self.step.needs_person() && !self.is_alarm()
     }
 
-    #[must_use]
     pub fn problems(&self) -> impl DoubleEndedIterator<Item = &Problem<'a>> {
         self.causes.iter().chain(&self.consequences)
     }

@@ -95,7 +95,7 @@ impl Digest {
             let age =
                 report.reboot_since.map(|at| machine.own_time(now).duration_since(at).as_secs());
             let age = age.and_then(|secs| u64::try_from(secs).ok()).map(format_secs);
-            let age = age.map(|age| format!(", for {age}")).unwrap_or_default();
+            let age = age.map_or_default(|age| format!(", for {age}"));
             lines.push(format!(
                 "a reboot ({}){age}",
                 list(&name_reboot_reasons(&report.reboot), MAX_NAMES)

@@ -26,7 +26,7 @@ mod step;
 pub(crate) mod waits;
 
 /// The default of `notify.unchecked_after`.
-pub const DEFAULT_UNCHECKED_AFTER: Duration = Duration::from_secs(2 * 24 * 3600);
+pub const DEFAULT_UNCHECKED_AFTER: Duration = Duration::from_hours(48);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem<'a> {
@@ -207,7 +207,7 @@ pub(crate) fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &GroupHal
         };
         AffectedMachine::new((id, &machine.record.name), halt.since, text)
     });
-    let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
+    let until = halt.expires.map_or_default(|at| format!(" until {at}"));
     Problem {
         alarm: !halt.is_by_administrator(),
         group: Some(group),

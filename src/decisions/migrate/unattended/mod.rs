@@ -152,7 +152,7 @@ mod testing {
     impl UnattendedConfigTranslation {
         pub(super) fn setting_value(&self, key: &str) -> String {
             let setting = self.settings.iter().find(|setting| setting.key == key);
-            setting.map(|setting| setting.value.clone()).unwrap_or_default()
+            setting.map_or_default(|setting| setting.value.clone())
         }
     }
 }

@@ -39,7 +39,7 @@ impl AptOptions {
     /// boolean.
     #[must_use]
     pub fn get_bool(&self, name: &str, default: bool) -> bool {
-        let value = self.get_str(name).map(str::to_ascii_lowercase).unwrap_or_default();
+        let value = self.get_str(name).map_or_default(str::to_ascii_lowercase);
         match value.as_str() {
             "1" | "yes" | "true" | "with" | "on" | "enable" => true,
             "0" | "no" | "false" | "without" | "off" | "disable" => false,

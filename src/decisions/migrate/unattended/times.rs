@@ -74,7 +74,7 @@ fn format_windows(
     let format = |start: TimerStart| {
         let is_daily = start.days.is_empty() && days.is_empty();
         let own = if start.days.is_empty() { days } else { &start.days };
-        let week = start.week.map(|week| format!("{week} ")).unwrap_or_default();
+        let week = start.week.map_or_default(|week| format!("{week} "));
         let names: Vec<String> = own
             .iter()
             .filter(|day| days.is_empty() || days.contains(day))
@@ -82,10 +82,8 @@ fn format_windows(
             .collect();
         let days =
             if is_daily { String::new() } else { format!("days = {}\n", toml_array(&names)) };
-        let zone = start
-            .zone
-            .map(|zone| format!("time_zone = {}\n", toml_string(&zone)))
-            .unwrap_or_default();
+        let zone =
+            start.zone.map_or_default(|zone| format!("time_zone = {}\n", toml_string(&zone)));
         (is_daily || !names.is_empty()).then(|| {
             format!("{days}start = {}\nlength = \"{hours}h\"\n{zone}", toml_string(&start.time))
         })

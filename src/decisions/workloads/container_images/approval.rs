@@ -162,7 +162,7 @@ pub fn show_model(
     before: Option<&Value>,
     unconfirmed: &BTreeSet<String>,
 ) -> String {
-    let (new, old) = (settings(model), before.map(settings).unwrap_or_default());
+    let (new, old) = (settings(model), before.map_or_default(settings));
     let mut lines = String::new();
     let mut add = |mark, (path, value): &Setting| {
         let is_doubted = unconfirmed.contains(&path[..path.len().min(2)].join("."));

@@ -147,7 +147,7 @@ impl ProjectCheck {
                     .container_name
                     .clone()
                     .unwrap_or_else(|| format!("{stem}{separator}1")),
-                image_id: sharer.map(|container| container.image_id.clone()).unwrap_or_default(),
+                image_id: sharer.map_or_default(|container| container.image_id.clone()),
                 image,
                 compose: Some(ComposeLabels::new(&project, name, None)),
                 compose_origin: origin.clone(),

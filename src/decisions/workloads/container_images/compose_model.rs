@@ -170,7 +170,7 @@ impl RoleFacts<'_> {
     pub fn assign_roles(&self, services: &ServiceModels) -> ServiceModels {
         let assign = |(name, service): (&String, &ServiceModel)| {
             let image_id = self.last.get(name).filter(|last| last.image == service.image);
-            let image_id = image_id.map(|last| last.image_id.clone()).unwrap_or_default();
+            let image_id = image_id.map_or_default(|last| last.image_id.clone());
             (
                 name.clone(),
                 ServiceModel { role: self.role_of(name, services), image_id, ..service.clone() },

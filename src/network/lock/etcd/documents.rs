@@ -16,7 +16,7 @@ use super::{
 use crate::error::LockStoreError;
 
 /// The shortest time between two searches for unused documents, by any writer.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const SWEEP_INTERVAL: Duration = Duration::from_hours(6);
 /// Keeps a response below gRPC's limit of 4 MB, even if all documents have the maximum size.
 const LARGE_DOCUMENTS_PER_TXN: usize = 7;
 /// Below etcd's default limit of 128 operations.

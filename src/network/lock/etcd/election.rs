@@ -20,7 +20,7 @@ use crate::error::LockStoreError;
 /// A notification sender that does not renew its lease for this long is replaced.
 const SENDER_LEASE_TTL: Duration = Duration::from_secs(25);
 /// Candidates check the election again after this long, in case their watch has died unnoticed.
-const ELECTION_RECHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const ELECTION_RECHECK_INTERVAL: Duration = Duration::from_hours(6);
 
 /// The lease of the elected notification sender, which proves that it won the election.
 #[derive(Clone, Copy, Debug)]

@@ -23,8 +23,7 @@ impl EtcdStore {
         if access.ca_file.is_none() {
             return Vec::new();
         }
-        let members =
-            self.inspect_cluster(own).await.map(|cluster| cluster.members).unwrap_or_default();
+        let members = self.inspect_cluster(own).await.map_or_default(|cluster| cluster.members);
         let is_member_url =
             |url: &&String| members.iter().any(|member| member.client_urls.contains(url));
         let local = members.iter().filter(|member| member.is_local());
@@ -39,7 +38,7 @@ impl EtcdStore {
 impl EtcdConnectionSettings {
     fn own_certificates(&self) -> Vec<CertificateDates> {
         let dates = |file| dates_of_file("the client certificate", file, self.ca_file.as_deref());
-        self.cert_file.as_deref().map(dates).unwrap_or_default()
+        self.cert_file.as_deref().map_or_default(dates)
     }
 
     /// Says which of our certificates has expired. etcd's refusal does not.

@@ -111,7 +111,7 @@ impl EtcdStore {
             let found = self.pool.get_key_range(key, GetOptions::new()).await?;
             let newest = found.kvs().first().map_or(0, KeyValue::mod_revision);
             let unchanged = key_unchanged_guard(key, newest);
-            let previous = found.kvs().first().map(KeyValue::value).unwrap_or_default();
+            let previous = found.kvs().first().map_or_default(KeyValue::value);
             if self.pool.write_if([unchanged], puts(previous)?).await?.succeeded() {
                 return Ok(());
             }

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::{client::EtcdEndpointPool, failure::EtcdFailure};
 
 /// How long entries of the lock history are kept.
-const HISTORY_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+const HISTORY_RETENTION: Duration = Duration::from_hours(30 * 24);
 /// How long one lease is reused for new history entries. Sharing a lease saves one request per
 /// change.
-const LEASE_REUSE_PERIOD: Duration = Duration::from_secs(24 * 3600);
+const LEASE_REUSE_PERIOD: Duration = Duration::from_hours(24);
 
 /// The etcd lease that this process attaches to its history entries.
 #[derive(Debug, Default)]

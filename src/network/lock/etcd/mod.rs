@@ -252,7 +252,7 @@ impl EtcdStore {
                 .map(|key| TxnOp::get(key, None))
         });
         let gets = self.run_read_ops(reads.collect()).await?;
-        let each = groups.iter().zip(gets.chunks_exact(2));
+        let each = groups.iter().zip(gets.as_chunks::<2>().0);
         each.map(|(group, gets)| {
             let (slots, revision) = parse_semaphore(&self.keys.semaphore_key(group), &gets[0])?;
             let token = gets[1].kvs().first().map_or(revision, etcd_client::KeyValue::mod_revision);
@@ -323,7 +323,7 @@ impl EtcdStore {
         if gets.len() != 4 * groups.len() {
             return Err(snapshot::incomplete_response_error(&self.keys.groups_prefix()));
         }
-        let each = groups.iter().zip(gets.chunks_exact(4));
+        let each = groups.iter().zip(gets.as_chunks::<4>().0);
         each.map(|(group, gets)| {
             let (slots, _) = parse_semaphore(&self.keys.semaphore_key(group), &gets[0])?;
             let ticket = |kv| predecessor::parse_ticket(&self.keys, group, kv);
@@ -462,7 +462,7 @@ impl EtcdStore {
         let response = self.pool.read(reads).await?;
         let gets = read_results(&response);
         let mut halt_leases = TimedHaltLeaseIds::default();
-        let read = groups.iter().zip(gets.chunks_exact(2)).map(|(group, gets)| {
+        let read = groups.iter().zip(gets.as_chunks::<2>().0).map(|(group, gets)| {
             let (slots, revision) = parse_semaphore(&self.keys.semaphore_key(group), &gets[0])?;
             halt_leases.add_from_response(&gets[1]);
             Ok((

@@ -80,7 +80,7 @@ impl EtcdStore {
     /// that is done only now and then.
     pub(crate) async fn make_room_for_client(&self) -> Result<(), LockStoreError> {
         let take = |room: usize| room.checked_sub(1);
-        if self.room_for_clients.fetch_update(Relaxed, Relaxed, take).is_err() {
+        if self.room_for_clients.try_update(Relaxed, Relaxed, take).is_err() {
             let room = MAX_CLIENT_RECORDS.saturating_sub(self.count_client_records().await?);
             self.room_for_clients.store(take(room).ok_or_else(too_many_clients)? / 10, Relaxed);
         }

@@ -62,7 +62,7 @@ impl PredecessorQuery {
         own_key: &str,
         reads: &[GetResponse],
     ) -> Result<Option<StoredTicket>, PredecessorSearchNeeded> {
-        let found = reads.first().map(GetResponse::kvs).unwrap_or_default();
+        let found = reads.first().map_or_default(GetResponse::kvs);
         let other = found.iter().find(|kv| kv.key() != own_key.as_bytes());
         let place = other.map(|kv| parse_queued_ticket(keys, group, kv));
         match self {

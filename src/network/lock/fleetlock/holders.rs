@@ -20,6 +20,6 @@ impl FleetLockStore {
         let request = json!({"client_params": {"id": "-", "group": group}, "with_holders": true});
         let response: Option<QueryOrChangeGroupResponse> =
             self.http.request_from_hub(HUB_GROUP_URL_PATH, &request).await?;
-        Ok(response.map(|response| response.holders).unwrap_or_default())
+        Ok(response.map_or_default(|response| response.holders))
     }
 }

@@ -79,7 +79,7 @@ impl FleetLockStore {
         cache.hub_sends_notifications =
             response.as_ref().is_some_and(|answer| answer.sends_messages);
         cache.next_report_secs = response.as_ref().and_then(|answer| answer.next_report);
-        Ok(response.map(|answer| answer.duplicates).unwrap_or_default())
+        Ok(response.map_or_default(|answer| answer.duplicates))
     }
 
     pub(crate) async fn read_fleet(&self) -> Result<Fleet, LockStoreError> {

@@ -96,7 +96,7 @@ impl LocalLockData {
 
     /// Returns the semaphore of `group`, or an empty one if the group is unknown.
     pub(super) fn group_semaphore(&self, group: &str) -> GroupSemaphore {
-        self.groups.get(group).map(|group| group.slots.clone()).unwrap_or_default()
+        self.groups.get(group).map_or_default(|group| group.slots.clone())
     }
 
     /// Returns the fencing token of the claim's slot in `group`, if it holds one.

@@ -384,7 +384,7 @@ impl LocalStore {
         group: &str,
     ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
         let content = self.storage.read_data()?;
-        Ok(content.groups.get(group).map(|group| group.history.to_vec()).unwrap_or_default())
+        Ok(content.groups.get(group).map_or_default(|group| group.history.to_vec()))
     }
 
     pub(super) fn read_quarantine(&self) -> Result<Quarantine, LockStoreError> {

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Timeout for an update check, long enough to download all package lists from a slow mirror.
-const UPDATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
+const UPDATE_CHECK_TIMEOUT: Duration = Duration::from_mins(30);
 
 pub(super) async fn check_for_updates(
     mut context: EffectContext,

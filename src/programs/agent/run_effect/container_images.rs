@@ -10,7 +10,7 @@ use super::context::EffectContext;
 use crate::{executor_calls::query_with_timeout, input::DriverInput};
 
 /// Timeout for pulling all container images, long enough for a slow registry.
-const CONTAINER_PULL_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const CONTAINER_PULL_TIMEOUT: Duration = Duration::from_hours(6);
 /// How long an update check waits for the pull, which a cycle would cancel.
 const USUAL_PULL_WAIT: Duration = Duration::from_secs(60);
 

@@ -64,7 +64,7 @@ mod staging;
 mod turn;
 
 /// Timeout for restarting the services that use replaced files.
-const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_secs(900);
+const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_mins(15);
 /// How long a machine that has got its slot waits for the fleet's settings.
 const SETTINGS_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 

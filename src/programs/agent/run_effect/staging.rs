@@ -183,4 +183,4 @@ async fn download_system_image(
 }
 
 /// Timeout for staging, long enough for a whole point release from a slow mirror.
-pub(super) const UPDATE_STAGING_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+pub(super) const UPDATE_STAGING_TIMEOUT: Duration = Duration::from_hours(6);

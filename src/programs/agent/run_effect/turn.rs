@@ -30,7 +30,7 @@ const TIME_TO_ANSWER: Duration = Duration::from_secs(25);
 /// Returns the application for the cycle that `state` is about to begin, without the machine's own condition.
 pub(super) fn build_application(context: &EffectContext, state: &State) -> Application {
     let job = state.phase.job();
-    let mut versions = job.map(|job| versions_to_try(state, job)).unwrap_or_default();
+    let mut versions = job.map_or_default(|job| versions_to_try(state, job));
     versions.truncate(MAX_VERSIONS_IN_FIRST_USE);
     let last_wait = state.hold_off.as_ref().and_then(|delay| delay.why.known_code());
     Application {

@@ -97,7 +97,7 @@ async fn find_container_lost_in_restart(
     context: &ExecutorContext,
 ) -> Result<Option<String>, AnyError> {
     let record = record_file::load_workload_record(context)?;
-    let recorded = record.map(|record| record.containers).unwrap_or_default();
+    let recorded = record.map_or_default(|record| record.containers);
     let running = containers::list_all_containers(&context.systemd).await?.running;
     let comes_back = |now: &Container| {
         let is_restored = recorded.iter().any(|restored| {

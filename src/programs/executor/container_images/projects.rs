@@ -98,8 +98,7 @@ pub(super) async fn complete_project(
             check.services[&service.service].labels.clone().into_iter().collect();
         own.restore_policy = restore_policy_from_labels(&own.workload_name(), &labels);
         if own.image_id.is_empty() {
-            own.image_id =
-                client.inspect_image(&own.image).await?.map(|image| image.id).unwrap_or_default();
+            own.image_id = client.inspect_image(&own.image).await?.map_or_default(|image| image.id);
         }
     }
     Ok(())

@@ -24,8 +24,7 @@ pub fn list_denials(context: &ExecutorContext) -> Result<DeniedUpdates, Workload
     let releases = context.channel.load_release_history()?.denied_releases_with_plans();
     let memory =
         release_upgrade::load_distribution_upgrade_state(&context.layout)?.unwrap_or_default();
-    let upgrades =
-        memory.upgrade_in_progress().map(|upgrade| upgrade.to.clone()).unwrap_or_default();
+    let upgrades = memory.upgrade_in_progress().map_or_default(|upgrade| upgrade.to.clone());
     let (images, own) =
         (journal::read_image_journal(context)?.denied, memory.codenames_in_use().clone());
     let faulty = faulty::load_faulty_versions(&context.layout)?;

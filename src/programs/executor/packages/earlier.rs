@@ -159,7 +159,7 @@ pub(crate) async fn blame_earlier_updates(
         let (mut blamed, mut suspects) = (BTreeSet::new(), Vec::new());
         for UnbootedPlan { plan, .. } in &earlier {
             let found = Attribution::find(context, &plan.id, &report.missing, &record.units).await;
-            let found = found.map(|found| found.direct_suspects()).unwrap_or_default();
+            let found = found.map_or_default(|found| found.direct_suspects());
             if !found.is_empty() || added_kernel_releases(plan).any(|added| Some(added) == kernel) {
                 blamed.insert(&plan.id);
             }

@@ -33,7 +33,7 @@ const INPUTS: [&str; 3] = [
     "var/lib/ubuntu-advantage/apt-esm/etc/apt/sources.list.d",
     "var/lib/ubuntu-advantage/apt-esm/var/lib/apt/lists",
 ];
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 const STORED_RESPONSE_SCHEMA: u32 = 1;
 
 #[derive(Default, Serialize, Deserialize)]

@@ -31,7 +31,7 @@ pub(super) fn complete_plan(
     let (allowed, plan) = (&offer.allowed, found.plan.as_ref());
     let mut afterwards = installed.clone();
     allowed.apply_plan(&mut afterwards, plan);
-    let going_back = plan.map(|plan| describe_plan(allowed, plan, &afterwards)).unwrap_or_default();
+    let going_back = plan.map_or_default(|plan| describe_plan(allowed, plan, &afterwards));
     let journal = update_journal(layout, |journal| {
         journal.leftovers.retain(|left| left.release == source.version);
         if !allowed.requires_downgrade() {

@@ -78,7 +78,7 @@ impl SuspectPackageCache {
     ) -> Option<&Attribution> {
         if self.0.as_ref().is_none_or(|known| known.plan.id != *plan || known.missing != missing) {
             let record = record_file::load_workload_record(context).ok().flatten();
-            let recorded = record.map(|record| record.units).unwrap_or_default();
+            let recorded = record.map_or_default(|record| record.units);
             let found = Attribution::find(context, plan, missing, &recorded).await;
             self.0 = found
                 .inspect_err(|error| {

@@ -71,10 +71,9 @@ fn interpret_probe_exit(label: &str, ended: &ScriptResult) -> HealthCheckOutcome
         }
         // The deadline shared by all checks can expire before the probe's own timeout.
         ScriptExit::TimedOut(_) => HealthCheckOutcome::Failed(format!("{label}: timed out")),
-        _ => unrunnable_probe_outcome(
-            label,
-            &ended.failure().map(|why| why.to_string()).unwrap_or_default(),
-        ),
+        _ => {
+            unrunnable_probe_outcome(label, &ended.failure().map_or_default(|why| why.to_string()))
+        }
     }
 }
 

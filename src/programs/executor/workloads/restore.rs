@@ -390,7 +390,7 @@ async fn confirm_started_units_are_up(
     let units = context.systemd.read_units(&names).await?;
     let mut started = Vec::new();
     for (name, end) in ends {
-        let active = units.get(&name).map(|unit| unit.active.as_str()).unwrap_or_default();
+        let active = units.get(&name).map_or_default(|unit| unit.active.as_str());
         let up = matches!(active, "active" | "activating" | "reloading");
         // Do not store a plain `done` or `failed` job result: the unit's own state already shows
         // the failure.

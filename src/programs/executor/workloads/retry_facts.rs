@@ -31,8 +31,7 @@ pub(crate) async fn measure(
             unit.last_start.map(|at| clock::wall_clock_now().duration_since(at).unsigned_abs());
         uptime
             .filter(|_| unit.active == "active")
-            .map(|uptime| settle.saturating_sub(uptime))
-            .unwrap_or_default()
+            .map_or_default(|uptime| settle.saturating_sub(uptime))
     };
     let wait = context.systemd.read_units(&services).await?.values().map(time_to_settle).max();
     tokio::time::sleep(wait.unwrap_or_default().min(MAX_SETTLE_WAIT)).await;

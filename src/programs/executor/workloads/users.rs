@@ -42,7 +42,7 @@ const USER_RECORDING_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a per-user helper may take to update the user's record directly before a reboot.
 const USER_RECORD_REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long restoring a user's workloads may take, in addition to the grace period.
-const USER_WORKLOAD_RESTORE_TIMEOUT: Duration = Duration::from_secs(900);
+const USER_WORKLOAD_RESTORE_TIMEOUT: Duration = Duration::from_mins(15);
 /// How long restarting a user's services may take.
 const USER_SERVICES_RESTART_TIMEOUT: Duration = Duration::from_secs(360);
 /// How long a user's service manager may take to start.

@@ -251,7 +251,7 @@ pub(crate) async fn attribute_failures_to_packages(
         fact => fact.owning_workload().map(Into::into),
     }));
     let found = cache.get(context, plan, &affected).await;
-    let changed = found.map(Attribution::changed_units).unwrap_or_default();
+    let changed = found.map_or_default(Attribution::changed_units);
     if let Some(found) = found {
         (report.suspects, report.suspect_packages) = found.direct_suspects().into_iter().unzip();
         report.details.dependencies = found.used.upgraded_dependencies(&found.plan);
@@ -272,7 +272,7 @@ pub(crate) async fn attribute_failures_to_packages(
     }
     let lasting = violations.iter().filter(|violation| !violation.may_come_late);
     errors.extend(lasting.map(|violation| (violation.fact.name(), violation.text.clone())));
-    let touched = found.map(Attribution::touched_units).unwrap_or_default();
+    let touched = found.map_or_default(Attribution::touched_units);
     let recent = context
         .systemd
         .unit_failures_since(clock::wall_clock_now() - PREVIOUS_ATTEMPT_AGE, None)

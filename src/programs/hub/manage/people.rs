@@ -71,8 +71,7 @@ pub async fn grant(
     reload(&hub.settings).await?;
     let login = hub
         .page
-        .map(|page| format!("Page: {page}login\nName: {name}\nPassword: {token}\n"))
-        .unwrap_or_default();
+        .map_or_default(|page| format!("Page: {page}login\nName: {name}\nPassword: {token}\n"));
     if role == PersonRole::Viewer {
         return Ok(login);
     }
@@ -114,7 +113,7 @@ pub async fn revoke(config: &Path, gid: u32, name: &str) -> Result<String, InitE
     let text = if writer.written.is_empty() {
         revoke_machine(&hub, &mut writer, name).await?
     } else {
-        let machines = fetch_status(&hub).await.map(|status| status.machines).unwrap_or_default();
+        let machines = fetch_status(&hub).await.map_or_default(|status| status.machines);
         let note = machines.iter().any(|machine| machine.name == name).then_some(
             "The machine of that name still has access: run this again to lock it out, too.\n",
         );

@@ -70,7 +70,7 @@ pub fn format_status(status: &HubStatus) -> String {
         let _ = writeln!(text, "Announcing {url}. Not told yet: {}", or_nobody(&unaware));
     }
     for token in &status.tokens {
-        let name = token.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+        let name = token.name.as_ref().map_or_default(|name| format!(" ({name})"));
         let (age, users) = (if token.is_old { ", old" } else { "" }, list_names(&token.users));
         // Only agents leave a record of their token.
         let is_unsure = users.is_empty() && token.file != "auth.join_token_file";

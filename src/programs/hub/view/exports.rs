@@ -105,7 +105,7 @@ fn export_machines(
         });
     }
     let matches = machines.iter().map(|(id, machine)| {
-        let versions = machine.report().map(|report| report.versions.clone()).unwrap_or_default();
+        let versions = machine.report().map_or_default(|report| report.versions.clone());
         let (name, found) = (machine.record.name.clone(), search.found.get(id.as_str()).cloned());
         vec![
             (*id).clone(),
@@ -132,7 +132,7 @@ async fn export_machine(
     machine: &FleetMachine,
     format: &str,
 ) -> Result<String, LockStoreError> {
-    let refs = machine.report().map(|report| report.documents.clone()).unwrap_or_default();
+    let refs = machine.report().map_or_default(|report| report.documents.clone());
     let documents = viewer.read_documents_of(machine).await?;
     let log = refs.log.and_then(|id| PublishedLog::parse(documents.get(&id)?));
     if format == "csv" {

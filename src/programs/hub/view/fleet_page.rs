@@ -90,7 +90,7 @@ fn standing_orders<'a>(fleet: &'a Fleet, frame: &Frame) -> Vec<StandingOrder<'a>
         let mut progress = OrderProgress::default();
         progress.update(fleet, None, order);
         let is_ordered = |id: &String| {
-            let own = fleet.machines.get(id).map(FleetMachine::groups).unwrap_or_default();
+            let own = fleet.machines.get(id).map_or_default(FleetMachine::groups);
             own.iter().any(|group| groups.contains(&group.as_str()))
         };
         let (done, open): (Vec<_>, _) =

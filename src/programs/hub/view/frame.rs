@@ -67,7 +67,7 @@ impl Frame {
 
     pub(super) fn next_window(&self, machine: &FleetMachine) -> String {
         let report = machine.report().filter(|_| machine.silent_secs.is_none());
-        report.map(|report| name_next_window(report, self.now, &self.zone)).unwrap_or_default()
+        report.map_or_default(|report| name_next_window(report, self.now, &self.zone))
     }
 
     pub(super) fn last_report(&self, machine: &FleetMachine) -> String {

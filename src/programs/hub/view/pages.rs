@@ -74,7 +74,7 @@ impl<'a> MachinePage<'a> {
         };
         let (log_id, mut log) = (machine.and_then(|machine| machine.report()?.documents.log), None);
         viewer.store().visit_documents(log_id, |_, text| log = PublishedLog::parse(text)).await?;
-        let groups = machine.map(FleetMachine::groups).unwrap_or_default();
+        let groups = machine.map_or_default(FleetMachine::groups);
         let incidents = snapshot
             .incidents(frame.now)
             .into_iter()

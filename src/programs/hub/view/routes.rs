@@ -262,7 +262,7 @@ impl Visit<'_> {
 
     async fn metrics(&self) -> PageResponse {
         let snapshot = self.viewer.snapshot().await.ok();
-        let problems = snapshot.as_ref().map(|seen| seen.problems.as_slice()).unwrap_or_default();
+        let problems = snapshot.as_ref().map_or_default(|seen| seen.problems.as_slice());
         let (fleet, unchecked_after) =
             snapshot.as_ref().map(|seen| (&seen.fleet, seen.unchecked_after)).unzip();
         let text = metrics::render_fleet_metrics(

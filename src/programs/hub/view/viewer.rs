@@ -40,7 +40,7 @@ const FLEET_SNAPSHOT_TTL: Duration = Duration::from_secs(2);
 /// that a scrape can report that the store is down.
 const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(8);
 
-const TREND_INTERVAL: Duration = Duration::from_secs(15 * 60);
+const TREND_INTERVAL: Duration = Duration::from_mins(15);
 
 /// The fleet and its notification problems, as read from the lock store at one time.
 #[derive(Debug)]
@@ -199,11 +199,8 @@ impl CachedFleetReader {
         fleet: &Fleet,
         node: &str,
     ) -> Result<Vec<(String, LockHistoryEntry)>, LockStoreError> {
-        let mut groups: BTreeSet<_> = fleet
-            .machines
-            .get(node)
-            .map(|machine| machine.groups().iter().collect())
-            .unwrap_or_default();
+        let mut groups: BTreeSet<_> =
+            fleet.machines.get(node).map_or_default(|machine| machine.groups().iter().collect());
         if groups.is_empty() {
             groups.extend(fleet.groups.keys());
         }

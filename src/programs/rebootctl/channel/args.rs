@@ -255,7 +255,7 @@ pub struct LifetimeArgs {
 
 fn parse_lifetime(text: &str) -> Result<(SigningKeyRole, Duration), String> {
     const LIMITS: RangeInclusive<Duration> =
-        Duration::from_secs(1)..=Duration::from_secs(36_500 * 86_400);
+        Duration::from_secs(1)..=Duration::from_hours(100 * 365 * 24);
     let (name, lifetime) = text.split_once('=').unwrap_or_default();
     let role = SigningKeyRole::ALL.into_iter().find(|role| role.name() == name);
     let role = role.ok_or("write root=, release= or online=, and a duration")?;

@@ -106,7 +106,7 @@ fn find_heirs(
 
     let files = |version| {
         Ok::<_, CliError>(
-            publisher.find_release(version)?.map(|one| package_files(&one)).unwrap_or_default(),
+            publisher.find_release(version)?.map_or_default(|one| package_files(&one)),
         )
     };
     let brought = &files(&args.release)? - &earlier.map(files).transpose()?.unwrap_or_default();

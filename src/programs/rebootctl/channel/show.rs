@@ -114,7 +114,7 @@ pub(super) fn format_channel_listing(
     if let Some(new) = listing.renamed_to() {
         return format!("{}\n  (now called {new})\n", listing.channel);
     }
-    let ended = listing.end_reason().map(|why| format!("  (ended: {why})\n")).unwrap_or_default();
+    let ended = listing.end_reason().map_or_default(|why| format!("  (ended: {why})\n"));
     if listing.releases.is_empty() {
         return format!("{}\n{ended}  (no releases)\n", listing.channel);
     }

@@ -74,7 +74,7 @@ fn format_update_log(entries: &[UpdateLogEntry]) -> String {
     let mut text = String::new();
     for entry in entries {
         let head = format!("{}  {}: {}", entry.began, entry.outcome.name(), entry.describe());
-        let reason = Some(format!("reason: {}", entry.reason)).filter(|_| !entry.reason.is_empty());
+        let reason = (!entry.reason.is_empty()).then(|| format!("reason: {}", entry.reason));
         let _ = writeln!(text, "{}", sanitize_to_one_line(&head));
         for line in reason.into_iter().chain(entry.packages.iter().map(LoggedPackage::describe)) {
             let _ = writeln!(text, "  {}", sanitize_to_one_line(&line));

@@ -316,7 +316,7 @@ pub(super) fn ensure_fleet_has_group(fleet: &Fleet, group: &str) -> Result<(), C
 pub(super) fn lock_in_fleet(fleet: &Fleet, group: &str) -> LockGroupDoc {
     let view = fleet.groups.get(group).cloned().unwrap_or_default();
     LockGroupDoc::from_group_view(group, &view, Some(clock::wall_clock_now()), |id| {
-        fleet.machines.get(id).map(|machine| (&*machine.record).into()).unwrap_or_default()
+        fleet.machines.get(id).map_or_default(|machine| (&*machine.record).into())
     })
 }
 

@@ -234,7 +234,7 @@ async fn group_namer(connection: &LockConnection) -> impl Fn(&str) -> String {
 
 /// Formats a halt as `by WHO: REASON`, with its expiry time if it has one.
 fn format_halt(halt: &GroupHalt) -> String {
-    let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
+    let until = halt.expires.map_or_default(|at| format!(" until {at}"));
     sanitize_to_one_line(&format!("by {}{until}: {}", halt.by, halt.reason))
 }
 

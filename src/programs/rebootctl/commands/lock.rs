@@ -120,7 +120,7 @@ async fn machine_to_lock(
         }
         return Ok((NodeLookupCandidate { id: query.to_owned(), name: query.to_owned() }, target));
     };
-    let groups = fleet.machines.get(&found.id).map(FleetMachine::groups).unwrap_or_default();
+    let groups = fleet.machines.get(&found.id).map_or_default(FleetMachine::groups);
     if let (None, Some(first)) = (&target.group, groups.first())
         && !groups.contains(&connection.fetch_group_lock(None).await?.group)
     {
@@ -264,7 +264,7 @@ fn machine_to_unlock(
     for known in [
         nodes_holding_lock_slots(locks),
         nodes_holding_lock_slots(other_locks),
-        fleet.map(fleet_nodes).unwrap_or_default(),
+        fleet.map_or_default(fleet_nodes),
     ] {
         if let Some(found) = find_node_by_query(query, &known)? {
             return Ok(Some(found.id));

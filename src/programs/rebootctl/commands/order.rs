@@ -31,8 +31,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_ORDER_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
-const REBOOT_ORDER_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const MAX_ORDER_LIFETIME: Duration = Duration::from_hours(7 * 24);
+const REBOOT_ORDER_LIFETIME: Duration = Duration::from_hours(24);
 
 fn refusal(why: impl Into<String>) -> CliError {
     CliError::Failed(why.into()).on_one_line()

@@ -88,8 +88,7 @@ async fn add_named(
     if status.as_ref().is_some_and(|status| status.strategy == "reboot") {
         eprintln!("note: this machine shares no lock, so its quarantine applies to no other");
     }
-    let (plan, changes) =
-        status.map(|status| (status.staged, status.container_updates)).unwrap_or_default();
+    let (plan, changes) = status.map_or_default(|status| (status.staged, status.container_updates));
     add(connection, versions, (plan.as_ref(), &changes), reason).await
 }
 

@@ -31,7 +31,7 @@ pub(super) fn describe_windows(config: &LoadedConfig) -> String {
     let describe = |index: usize| {
         let field = |name: &str| plain_value(config, &format!("window[{index}].{name}"));
         let (days, start) = (field("days")?, field("start")?);
-        let months = field("months").map(|months| format!(" in {months}")).unwrap_or_default();
+        let months = field("months").map_or_default(|months| format!(" in {months}"));
         Some(match field("end") {
             Some(end) => format!("{days} {start}-{end}{months}"),
             None => format!("{days} {start} for {}{months}", field("length")?),

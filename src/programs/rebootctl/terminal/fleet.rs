@@ -72,11 +72,7 @@ impl Screen {
             count(machine.security_updates(), style_of(Tone::Warning)),
             count(machine.other_updates(), style_of(Tone::Plain)),
             (style_of(Tone::Warning), reboot.to_owned()),
-            plain(
-                waiting
-                    .map(|report| name_next_window(report, self.now, &self.zone))
-                    .unwrap_or_default(),
-            ),
+            plain(waiting.map_or_default(|report| name_next_window(report, self.now, &self.zone))),
             plain(machine.channel_and_release().unwrap_or_default()),
         ]
     }

@@ -79,11 +79,8 @@ impl Screen {
             );
         }
         let count = count_packages(plan);
-        let release = plan
-            .release
-            .as_ref()
-            .map(|version| format!(" of release {version}"))
-            .unwrap_or_default();
+        let release =
+            plan.release.as_ref().map_or_default(|version| format!(" of release {version}"));
         let headline = format!(
             "{}{release} staged, {} for security ({})",
             counted(count.all, "update"),

@@ -230,7 +230,7 @@ impl Screen {
     }
 
     pub(super) fn incident(&mut self, incident: &Incident<'_>) {
-        let since = incident.since().map(|at| format!(" ({})", self.time(at))).unwrap_or_default();
+        let since = incident.since().map_or_default(|at| format!(" ({})", self.time(at)));
         self.headline("", incident.urgency().0, &format!("{}{since}", incident.headline));
         for reason in incident.describe(MAX_LISTED) {
             self.sentence(&reason);

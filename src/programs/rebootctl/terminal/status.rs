@@ -265,14 +265,13 @@ impl Screen {
         facts.retain(|verdict| !(is_reboot_told && verdict.has_code(VerdictCode::StaleReboot)));
         for verdict in warnings {
             let (tone, label) = label_verdict(&verdict.code);
-            let since =
-                verdict.since.map(|at| format!(" (since {})", self.time(at))).unwrap_or_default();
+            let since = verdict.since.map_or_default(|at| format!(" (since {})", self.time(at)));
             self.headline("", tone, &format!("Also: {label}{since}"));
             self.sentence(&verdict.text);
         }
         self.gap();
         for verdict in facts {
-            let since = verdict.since.map(|at| format!("{}: ", self.time(at))).unwrap_or_default();
+            let since = verdict.since.map_or_default(|at| format!("{}: ", self.time(at)));
             self.bullet(&verdict.text.after(since));
         }
         self.gap();

@@ -36,10 +36,10 @@ pub(crate) struct Diversion {
 pub(crate) fn parse_diversions(content: &[u8]) -> HashMap<String, Diversion> {
     let lines: Vec<String> =
         content.split(|byte| *byte == b'\n').map(percent_encode_bytes).collect();
-    let diversion = |lines: &[String]| {
-        (lines[0].clone(), Diversion { to: lines[1].clone(), diverted_by: lines[2].clone() })
+    let diversion = |[from, to, by]: &[String; 3]| {
+        (from.clone(), Diversion { to: to.clone(), diverted_by: by.clone() })
     };
-    lines.chunks_exact(3).map(diversion).collect()
+    lines.as_chunks().0.iter().map(diversion).collect()
 }
 
 #[derive(Debug)]

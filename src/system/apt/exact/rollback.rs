@@ -250,10 +250,10 @@ impl FileRollback {
         for file in shared {
             records.extend(merger.compute_change(&file.path, file.format, file.now.as_ref())?);
         }
-        let moved = self
-            .moved
-            .chunks_exact(2)
-            .map(|pair| format!("the update has moved {} to {}, where it stays", pair[0], pair[1]));
+        let (pairs, _) = self.moved.as_chunks();
+        let moved = pairs
+            .iter()
+            .map(|[from, to]| format!("the update has moved {from} to {to}, where it stays"));
         let notes =
             [moved.collect(), self.history.external_change_notes(), merger.kept_account_notes()?]
                 .concat();

@@ -121,8 +121,7 @@ pub(super) async fn read_sources(
         if ready.saved.packages().contains(package) {
             let control = noninteractive_command(layout, "dpkg-deb").arg("--ctrl-tarfile");
             let control = control.arg(repository::deb_path(ready.saved.dir(), package));
-            source.text +=
-                &control.run_unchecked().await.map(|done| done.stdout).unwrap_or_default();
+            source.text += &control.run_unchecked().await.map_or_default(|done| done.stdout);
             continue;
         }
         let info = |kind: &str| {

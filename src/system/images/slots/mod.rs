@@ -240,7 +240,7 @@ impl ImageSlots {
 
     /// Returns how slots are booted on trial, as determined when the machine was adopted.
     pub(crate) fn trial_boot_method(&self) -> Result<TrialBootMethod, ImageSlotError> {
-        Ok(self.storage.read_adoption_record()?.map(|adopted| adopted.starter).unwrap_or_default())
+        Ok(self.storage.read_adoption_record()?.map_or_default(|adopted| adopted.starter))
     }
 
     /// Returns whether `adopt` has finished setting the machine up for image slots.

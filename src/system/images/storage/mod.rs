@@ -192,7 +192,7 @@ impl SlotStorage {
         Ok(ImageSlotOnDisk {
             record,
             confirmed: dir.join("good").exists(),
-            boot_method: tried.as_ref().map(|tried| tried.starter).unwrap_or_default(),
+            boot_method: tried.as_ref().map_or_default(|tried| tried.starter),
             armed_in_boot: tried.map(|tried| tried.boot),
             initrd_log: trail.lines().map(str::to_owned).collect(),
         })

@@ -51,7 +51,7 @@ fn keep_back_code(kind: ChangeKind, rules: &ChangeRules) -> Option<KeepBackCode>
 
 /// Has been offered each of `changes` in turn, `hours` ago.
 fn aged(changes: &[&Change], hours: i64) -> ChangeRules {
-    let (mut ages, day) = (VersionAges::default(), Duration::from_secs(86_400));
+    let (mut ages, day) = (VersionAges::default(), Duration::from_hours(24));
     for change in changes {
         ages.note_offered(change.items.iter(), false, wall(NIGHT));
     }
@@ -114,11 +114,7 @@ fn the_same_rules_keep_every_kind_back() {
             ("quarantined", quarantining(&new), Some(Quarantined)),
             ("another is quarantined", quarantining(&newer), None),
             // A system image replaces no version, and is denied as a whole.
-            (
-                "rolled back",
-                denying(&new),
-                Some(RolledBack).filter(|_| kind != ChangeKind::SystemImage),
-            ),
+            ("rolled back", denying(&new), (kind != ChangeKind::SystemImage).then_some(RolledBack)),
             ("another was rolled back", denying(&newer), None),
             ("a data step", with_data_steps(""), Some(ConvertsData)),
             ("an approved data step", with_data_steps("redis.approved = true"), None),

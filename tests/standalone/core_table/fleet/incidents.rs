@@ -29,7 +29,7 @@ use super::{
 const NEWER_VERSION: &str = "Nothing to do: a newer version is installed when it appears.";
 
 fn told(fleet: &Fleet) -> Vec<String> {
-    let incidents = find_incidents(fleet, wall(NOON), Some(std::time::Duration::from_secs(86_400)));
+    let incidents = find_incidents(fleet, wall(NOON), Some(std::time::Duration::from_hours(24)));
     incidents.iter().map(|one| format!("{}. {}", one.headline, one.step)).collect()
 }
 

@@ -260,7 +260,7 @@ impl StateMachine<'_> {
         let packages = match staged {
             Some(staged) => Change::from(&staged.plan)
                 .kept_back(&KeepBackReason::new(KeepBackCode::Refused, why)),
-            None => before.map(|before| before.packages).unwrap_or_default(),
+            None => before.map_or_default(|before| before.packages),
         };
         self.state.refused = Some(RefusedUpdate { why: why.to_owned(), since, packages, choice });
     }

@@ -121,7 +121,7 @@ impl StateMachine<'_> {
             proof,
             ..FailedAttempt::default()
         };
-        let earlier = report.earlier.map(|earlier| earlier.versions).unwrap_or_default();
+        let earlier = report.earlier.map_or_default(|earlier| earlier.versions);
         self.quarantine_failure(
             SuspectEvidence::Health,
             failed,
@@ -339,7 +339,7 @@ fn health_failure_reason(report: &HealthReport, conclusion: &str) -> Reason {
             MAX_UPDATE_EVIDENCE_BYTES,
         )
     });
-    let mut end = Reason::from(ties.map(|ties| format!("; {ties}")).unwrap_or_default());
+    let mut end = Reason::from(ties.map_or_default(|ties| format!("; {ties}")));
     if let Some(unit) = report.missing_units().next() {
         end = end.with_log(format!("journalctl -u {unit}"));
     }

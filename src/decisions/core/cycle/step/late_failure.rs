@@ -26,7 +26,7 @@ impl StateMachine<'_> {
             was_rollback_requested: known.as_ref().is_some_and(|known| {
                 known.was_rollback_requested && known.failure.entry.id == failure.entry.id
             }),
-            quarantined: known.map(|known| known.quarantined).unwrap_or_default(),
+            quarantined: known.map_or_default(|known| known.quarantined),
             failure: self.signed(failure),
         });
     }
@@ -112,7 +112,7 @@ impl StateMachine<'_> {
         self.note_cycle_for_request(&job, ended);
         let failure = self.signed(failure);
         let LateFailure { entry, change, converts, .. } = &failure;
-        let own = change.as_deref().map(Job::for_change).unwrap_or_default();
+        let own = change.as_deref().map_or_default(Job::for_change);
         let follows =
             job.follows.clone().or_else(|| (ended == CycleOutcome::Done).then(|| Box::new(job)));
         let owner = Job {

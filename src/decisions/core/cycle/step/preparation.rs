@@ -23,7 +23,7 @@ use crate::{
 /// The delay before retrying after the first failed check. It doubles with each further failure.
 const FIRST_UPDATE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(20);
 /// The longest delay before retrying a failed check.
-const MAX_UPDATE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(4 * 3600);
+const MAX_UPDATE_CHECK_RETRY_DELAY: Duration = Duration::from_hours(4);
 /// The delay before retrying a failed check is also capped at this many check intervals.
 const MAX_RETRY_DELAY_IN_CHECK_INTERVALS: u32 = 6;
 

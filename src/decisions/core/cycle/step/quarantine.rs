@@ -68,7 +68,7 @@ impl StateMachine<'_> {
     ) {
         // An order for an urgent fix promises that its first failure stops all machines.
         let fleet_order = self.state.current_order().filter(|order| order.machine.is_none());
-        let evidence = Some(evidence).filter(|_| fleet_order.is_none());
+        let evidence = fleet_order.is_none().then_some(evidence);
         if failed.disturbances.is_empty() {
             self.wait_for_next_window();
         } else {

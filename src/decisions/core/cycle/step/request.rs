@@ -340,7 +340,7 @@ impl StateMachine<'_> {
 
     /// Notes how a cycle has ended that a request may have been waiting for.
     pub(super) fn note_cycle_for_request(&mut self, job: &Job, ended: CycleOutcome) {
-        let failure = job.first_failure().map(|first| first.reason.clone()).unwrap_or_default();
+        let failure = job.first_failure().map_or_default(|first| first.reason.clone());
         let wants_rollback =
             self.state.tracked_request.as_ref().is_some_and(|open| open.wants_rollback);
         match ended {

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Without windows, the longest pause between two attempts that have proven nothing.
-const MAX_FAULT_PAUSE: Duration = Duration::from_secs(24 * 3600);
+const MAX_FAULT_PAUSE: Duration = Duration::from_hours(24);
 
 impl StateMachine<'_> {
     fn open_window(&self) -> Option<MaintenanceOpening> {

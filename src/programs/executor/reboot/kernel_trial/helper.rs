@@ -257,7 +257,7 @@ fn update_timer(
 async fn read_boot_failure(layout: &SystemPathLayout, release: &str) -> String {
     // The trial was last stored when it was armed, or while it ran.
     let since = fs::metadata(store::trial_path(layout)).and_then(|file| file.modified());
-    let pstore = since.map(|since| crash_log::read_pstore(layout, since)).unwrap_or_default();
+    let pstore = since.map_or_default(|since| crash_log::read_pstore(layout, since));
     kernel_log::describe_boot_failure(
         release,
         &pstore,

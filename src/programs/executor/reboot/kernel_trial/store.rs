@@ -91,7 +91,7 @@ pub(super) fn has_installed_running_kernel(layout: &SystemPathLayout, plan: &Pla
 /// yields the defaults.
 pub(super) fn load_settings(layout: &SystemPathLayout) -> Settings {
     let loaded = lockkeeper_config::load_config(layout.root());
-    loaded.map(|loaded| loaded.settings).unwrap_or_default()
+    loaded.map_or_default(|loaded| loaded.settings)
 }
 
 /// Reads the boot menu, and the facts apart from why a trial boot has failed.
