@@ -9,6 +9,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
+    crypto::aws_lc_rs::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
@@ -34,8 +35,12 @@ pub(crate) fn client_config(ca: &[u8], identity: Option<&[u8]>) -> Result<Client
     for certificate in &trusted {
         roots.add(certificate.clone())?;
     }
-    let usual = WebPkiServerVerifier::builder(Arc::new(roots)).build().map_err(general_error)?;
-    let builder = ClientConfig::builder()
+    let provider = Arc::new(default_provider());
+    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+        .build()
+        .map_err(general_error)?;
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(CaFileVerifier { usual, trusted }));
     match identity {

@@ -2,7 +2,6 @@
 //! is one durable transaction that writes only the modified entries.
 
 use std::{
-    fs::{File, OpenOptions, TryLockError},
     io::{self, Read as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,6 +18,8 @@ use redb::{
     backends::InMemoryBackend,
 };
 use serde::Serialize;
+
+use crate::locked_file::LockedFile;
 
 /// The table of lock groups, as JSON by group name.
 const GROUPS_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
@@ -142,24 +143,16 @@ fn open_and_read_database(path: &Path) -> Result<(redb::Database, LocalLockData)
         };
         LockStoreError::Unusable { message: what }
     };
-    let file = open_and_lock_file(path).map_err(unusable)?;
+    let file = LockedFile::open(path).map_err(unusable)?;
     let mut bytes = Vec::new();
-    (&file).read_to_end(&mut bytes).map_err(|error| unusable(error.into()))?;
+    (&file.0).read_to_end(&mut bytes).map_err(|error| unusable(error.into()))?;
     verify_last_database_commit(&bytes).map_err(unusable)?;
     drop(bytes);
-    let redb = redb::Builder::new().create_file(file).map_err(|error| unusable(error.into()))?;
+    let redb =
+        redb::Builder::new().create_with_backend(file).map_err(|error| unusable(error.into()))?;
     let content =
         read_all_database_rows(&redb).map_err(unusable)?.parse_into_lock_data(&location)?;
     Ok((redb, content))
-}
-
-fn open_and_lock_file(path: &Path) -> Result<File, redb::Error> {
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(redb::Error::DatabaseAlreadyOpen),
-        // redb locks the file again, so leave any other locking error to it.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
-    }
 }
 
 /// Checks that the last commit is complete. Works on a copy in memory, because redb writes to a
@@ -302,6 +295,8 @@ fn encode_as_json(value: &impl Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{File, TryLockError};
+
     use super::*;
 
     #[test]
@@ -341,6 +336,15 @@ mod tests {
             error.to_string().starts_with(&format!("cannot open {}", path.display())),
             "{error}"
         );
+    }
+
+    #[test]
+    fn an_open_database_holds_the_lock_that_every_release_checks() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("slots.redb");
+        let _database = EmbeddedDatabase::open(&path).unwrap();
+        let locked = File::open(&path).unwrap().try_lock();
+        assert!(matches!(locked, Err(TryLockError::WouldBlock)), "{locked:?}");
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod handler;
 mod http;
 pub mod init;
 mod limits;
+mod locked_file;
 pub mod manage;
 mod quarantine;
 mod queue_policy;

@@ -234,6 +234,7 @@ impl EngineClient {
         let api = self.api.clone().with_timeout(START_STOP_TIMEOUT);
         api.start_container(name, None)
             .await
+            .map(drop)
             .map_err(self.request_error_mapper(&format!("start {name}")))
     }
 
@@ -243,6 +244,7 @@ impl EngineClient {
         let api = self.api.clone().with_timeout(START_STOP_TIMEOUT);
         api.stop_container(name, None)
             .await
+            .map(drop)
             .map_err(self.request_error_mapper(&format!("stop {name}")))
     }
 
@@ -271,7 +273,7 @@ impl EngineClient {
     pub async fn last_output(&self, name: &str, lines: usize) -> String {
         let options = LogsOptionsBuilder::new().stdout(true).stderr(true).tail(&lines.to_string());
         let output = self.api.logs(name, Some(options.build())).take(lines);
-        let output = output.map(|line| line.map(|line| line.to_string()).unwrap_or_default());
+        let output = output.map(|line| line.map_or_default(|line| line.to_string()));
         tokio::time::timeout(ENGINE_REQUEST_TIMEOUT, output.collect()).await.unwrap_or_default()
     }
 
@@ -350,7 +352,7 @@ fn container_from_response(
         policy: convert_restart_policy(host.restart_policy.and_then(|policy| policy.name)),
         unit: labels.get("PODMAN_SYSTEMD_UNIT").filter(|unit| !unit.is_empty()).cloned(),
         removes_itself: host.auto_remove.unwrap_or_default(),
-        status: state.status.map(|status| status.to_string()).unwrap_or_default(),
+        status: state.status.map_or_default(|status| status.to_string()),
         running: state.running.unwrap_or_default() && !paused && !restarting,
         restarting,
         health: container_health_from_state(&state),

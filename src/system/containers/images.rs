@@ -4,7 +4,9 @@ use std::{path::Path, time::Duration};
 
 use bollard::{
     errors::Error as ApiError,
-    query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder},
+    query_parameters::{
+        CreateImageOptionsBuilder, InspectImageOptions, RemoveImageOptions, TagImageOptionsBuilder,
+    },
 };
 use futures_util::StreamExt as _;
 use lockkeeper_core::{
@@ -25,7 +27,7 @@ pub const PULL_UNIT: &str = "lockkeeper-pull.service";
 pub(super) const DOCKER_CLI: &str = "/usr/bin/docker";
 const PODMAN_CLI: &str = "/usr/bin/podman";
 /// How long `docker pull` may take. The layers that are complete by then are kept.
-const CLI_PULL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+const CLI_PULL_TIMEOUT: Duration = Duration::from_hours(2);
 /// A pull is aborted if it reports no progress for this long.
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -48,7 +50,7 @@ impl EngineClient {
         &self,
         reference: &str,
     ) -> Result<Option<LocalContainerImage>, ContainerError> {
-        match self.api.inspect_image(reference).await {
+        match self.api.inspect_image(reference, None::<InspectImageOptions>).await {
             Ok(image) => Ok(image.id.map(|id| LocalContainerImage {
                 id: strip_digest_prefix(&id).to_owned(),
                 digests: image.repo_digests.unwrap_or_default(),

@@ -16,7 +16,7 @@ const SECRET: &str = "not-a-secret";
 async fn start_s3_server(dir: &Path) -> String {
     let mut builder = S3ServiceBuilder::new(FileSystem::new(dir).unwrap());
     builder.set_auth(SimpleAuth::from_single("fleet", SECRET));
-    let service = builder.build().into_shared();
+    let service = builder.build();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {

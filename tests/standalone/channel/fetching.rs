@@ -200,12 +200,14 @@ async fn redirect_from_https_to_http_is_rejected() {
 /// Returns a TLS acceptor with a self-signed certificate, and the path of that certificate in
 /// `dir`.
 fn self_signed_acceptor(dir: &Path) -> (TlsAcceptor, std::path::PathBuf) {
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let certified = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let ca = dir.join("ca.pem");
     fs::write(&ca, certified.cert.pem()).unwrap();
     let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
-    let config = rustls::ServerConfig::builder()
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key.into())
         .unwrap();
