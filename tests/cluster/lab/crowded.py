@@ -31,7 +31,7 @@ from .single import SingleServer
 from .ssh_server import SSH_OPTIONS
 from .wait import PATIENCE, until
 
-PM2_VERSION = "7.0.4"
+PM2_VERSION = "7.1.4"
 USER = "app"
 # PostgreSQL listens on all addresses, and only ufw keeps it private.
 PRIVATE_PORT = 5432

@@ -15,7 +15,7 @@ from .cli import REPOSITORY
 from .host import command
 
 PICTURES = REPOSITORY / "build" / "page"
-AXE_VERSION = "4.14.1"
+AXE_VERSION = "4.14.2"
 INCIDENTS = "#attention h2"
 NAMES = "#machines tbody th"
 # The lowest contrast of any text against what is behind it (WCAG 2).
