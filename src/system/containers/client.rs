@@ -11,8 +11,8 @@ use bollard::{
     API_DEFAULT_VERSION, Docker,
     errors::Error as ApiError,
     models::{
-        ContainerInspectResponse, ContainerState, ContainerSummary, HealthConfig, HealthStatusEnum,
-        HostConfig, RestartPolicyNameEnum,
+        ContainerInspectResponse, ContainerState, ContainerStateStatusEnum, ContainerSummary,
+        HealthConfig, HealthStatusEnum, HostConfig, RestartPolicyNameEnum,
     },
     query_parameters::{
         ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder,
@@ -182,36 +182,42 @@ impl EngineClient {
     ) -> Result<Option<ContainerInspectResponse>, ContainerError> {
         let mut polls = 0;
         loop {
-            match self.api.inspect_container(name, None).await {
-                Ok(response) => return Ok(Some(response)),
-                // Podman's answer for a container that is removed during the request.
-                Err(ApiError::DockerResponseServerError { message, .. })
-                    if message.ends_with("no such container") =>
-                {
-                    return Ok(None);
+            let mut response = self.request_inspection(name).await?;
+            let status = response.as_mut().and_then(|seen| seen.state.as_mut()?.status.as_mut());
+            match status {
+                // Podman's state for a container that is about to exit. Some versions never report
+                // the exit, so the polling is limited.
+                Some(ContainerStateStatusEnum::STOPPED) if polls < MAX_EXIT_POLLS => polls += 1,
+                Some(status @ ContainerStateStatusEnum::STOPPED) => {
+                    *status = ContainerStateStatusEnum::EXITED;
+                    return Ok(response);
                 }
-                Err(ApiError::DockerResponseServerError { status_code: 404, .. }) => {
-                    return Ok(None);
-                }
-                Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
-                    let (response, is_exiting) =
-                        podman_compat::inspect_podman_container(&self.socket, name)
-                            .await
-                            .ok_or_else(|| {
-                                self.request_error_mapper(&format!("inspect {name}"))(error)
-                            })?;
-                    // The container is about to exit, but some Podman versions never report that,
-                    // so the polling is limited.
-                    if !is_exiting || polls == MAX_EXIT_POLLS {
-                        return Ok(Some(response));
-                    }
-                    polls += 1;
-                    tokio::time::sleep(EXIT_POLL_INTERVAL).await;
-                }
-                Err(error) => {
-                    return Err(self.request_error_mapper(&format!("inspect {name}"))(error));
-                }
+                _ => return Ok(response),
             }
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn request_inspection(
+        &self,
+        name: &str,
+    ) -> Result<Option<ContainerInspectResponse>, ContainerError> {
+        let action = format!("inspect {name}");
+        let to_error = self.request_error_mapper(&action);
+        match self.api.inspect_container(name, None).await {
+            Ok(response) => Ok(Some(response)),
+            // Podman's answer for a container that is removed during the request.
+            Err(ApiError::DockerResponseServerError { message, .. })
+                if message.ends_with("no such container") =>
+            {
+                Ok(None)
+            }
+            Err(ApiError::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
+            Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
+                let response = podman_compat::inspect_podman_container(&self.socket, name).await;
+                response.map(Some).ok_or_else(|| to_error(error))
+            }
+            Err(error) => Err(to_error(error)),
         }
     }
 
@@ -508,8 +514,6 @@ mod tests {
         let client = EngineClient::connect(ContainerEngine::Podman, &socket).await.unwrap();
         let seen = client.inspect_container("web").await.unwrap().unwrap();
         assert_eq!((seen.status.as_str(), seen.exit_code), ("exited", 7));
-        // Each inspect request whose response bollard cannot parse is repeated through the Podman
-        // fallback.
         assert_eq!(
             requests.lock().unwrap().iter().filter(|line| line.contains("/web/")).count(),
             5
@@ -526,7 +530,7 @@ mod tests {
                 match request {
                     line if line.contains("/version") => r#"{"ApiVersion":"1.41"}"#,
                     line if line.contains("/containers/json?") && line.contains("exited") => {
-                        r#"[{"Names":["/left"],"State":"stopped"}]"#
+                        r#"[{"Names":["/left"],"State":"configured"}]"#
                     }
                     line if line.contains("/left/") => {
                         r#"{"Name":"/left","State":{"Status":"stopped","Health":{"Status":"stopped"}}}"#

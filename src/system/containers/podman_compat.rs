@@ -8,19 +8,20 @@ use serde_json::Value;
 
 use super::raw_http::request_json;
 
-/// Inspects a container and translates Podman's states to Docker's. Also returns whether the
-/// container is still exiting. Returns `None` if the request or the parsing fails.
+/// Inspects a container and translates Podman's states to Docker's. Returns `None` if the request
+/// or the parsing fails.
 pub(super) async fn inspect_podman_container(
     socket: &Path,
     name: &str,
-) -> Option<(ContainerInspectResponse, bool)> {
+) -> Option<ContainerInspectResponse> {
     let is_url_safe = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
     if !name.chars().all(is_url_safe) {
         return None;
     }
-    translate_podman_inspect_response(
-        request_json(socket, &format!("/containers/{name}/json"), None).await.ok()?,
-    )
+    let mut response =
+        request_json(socket, &format!("/containers/{name}/json"), None).await.ok()?;
+    translate_podman_states(response.get_mut("State")?, "Status");
+    serde_json::from_value(response).ok()
 }
 
 /// Lists the containers that match `filters`, and translates Podman's states to Docker's. Returns
@@ -40,24 +41,13 @@ pub(super) async fn list_containers_translating_podman_states(
     serde_json::from_value(rows.into()).ok()
 }
 
-fn translate_podman_inspect_response(
-    mut response: Value,
-) -> Option<(ContainerInspectResponse, bool)> {
-    let state = response.get_mut("State")?;
-    let is_exiting = state["Status"] == "stopped";
-    translate_podman_states(state, "Status");
-    Some((serde_json::from_value(response).ok()?, is_exiting))
-}
-
 /// Replaces Podman-specific values with Docker's, in the container state at `object[key]` and in
 /// the health status next to it.
 fn translate_podman_states(object: &mut Value, key: &str) {
-    if let Some(state) = object.get_mut(key) {
-        match state.as_str() {
-            Some("stopped") => *state = "exited".into(),
-            Some("configured" | "initialized") => *state = "created".into(),
-            _ => {}
-        }
+    if let Some(state) = object.get_mut(key)
+        && matches!(state.as_str(), Some("configured" | "initialized"))
+    {
+        *state = "created".into();
     }
     // A health status of "reset", "stopped" or any future value means that no check has produced a
     // result for this run.
