@@ -49,7 +49,7 @@ async fn publishing_to_a_bucket_uploads_only_new_files() {
     };
     let publish = ["publish", "s3://bucket/prod"];
     let stderr = run_failing_with_env(&channel_dir, &publish, &s3_env("another")).await;
-    assert!(stderr.contains("403") && stderr.contains("Signature"), "{stderr}");
+    assert!(stderr.contains("403") && stderr.contains("signature"), "{stderr}");
     let stderr = run_failing_with_env(&channel_dir, &publish, &s3_env(SECRET)[..1]).await;
     assert!(
         stderr.contains("the environment variable AWS_SECRET_ACCESS_KEY is not set"),
