@@ -21,8 +21,9 @@ pub mod packages;
 pub mod quarantine;
 pub mod reason;
 pub mod reboot;
-pub mod text;
 pub mod time;
 
+// All users of the core format its values with it.
+pub use lockkeeper_text as text;
 // The policy has its types.
 pub use lockkeeper_window as window;
