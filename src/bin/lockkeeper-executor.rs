@@ -22,7 +22,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_executor::{
     ExecutorContext, UpdateSettings,
-    baseline::{firewall, helper},
+    baseline::firewall,
     container_images::projects,
     packages::{at_boot, old_kernels, repair, space, transaction},
     reboot::kernel_trial::helper::{self as kernel_helper, HelperVerb, KERNEL_SUBCOMMAND},
@@ -32,6 +32,7 @@ use lockkeeper_executor::{
 use lockkeeper_host::layout::{EXECUTOR_STATE_DIR, SystemPathLayout};
 use lockkeeper_image_slots::{FailedImagePolicy, ImageSlotName};
 use lockkeeper_images::{image_plan::ImageTrialCommand, slots::ImageSlots};
+use lockkeeper_inspect::network;
 use lockkeeper_logging as logging;
 use lockkeeper_packages::plans::{TransactionDirection, TransactionOutcome};
 use lockkeeper_systemd::Systemd;
@@ -56,8 +57,8 @@ fn main() -> ExitCode {
     }
     let Err(error) = dispatch_subcommand(&args) else { return ExitCode::SUCCESS };
     match args.first().map(String::as_str) {
-        Some(helper::CONTAINER_CONNECT_TEST_SUBCOMMAND) => {
-            ExitCode::from(helper::EXIT_ADDRESS_NOT_ANSWERING)
+        Some(network::CONTAINER_CONNECT_TEST_SUBCOMMAND) => {
+            ExitCode::from(network::EXIT_ADDRESS_NOT_ANSWERING)
         }
         // Print the error instead of logging it, because the caller reads standard error.
         Some(network_probe::NETWORK_PROBE_SUBCOMMAND) => {
@@ -105,12 +106,12 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
                 .context("cannot start rebootctl")
         }
         [verb] if verb == as_user::USER_HELPER_SUBCOMMAND => Ok(runtime.block_on(as_user::main())?),
-        [helper::INSPECT_NETWORK_SUBCOMMAND] => Ok(runtime.block_on(helper::main())?),
+        [network::INSPECT_NETWORK_SUBCOMMAND] => Ok(runtime.block_on(network::main())?),
         [firewall::INSPECT_FIREWALL_SUBCOMMAND] => Ok(runtime.block_on(firewall::main())?),
-        [helper::CONTAINER_CONNECT_TEST_SUBCOMMAND] => Ok(()),
-        [helper::CONTAINER_CONNECT_TEST_SUBCOMMAND, address] => {
+        [network::CONTAINER_CONNECT_TEST_SUBCOMMAND] => Ok(()),
+        [network::CONTAINER_CONNECT_TEST_SUBCOMMAND, address] => {
             ensure!(
-                runtime.block_on(helper::is_address_answering_tcp(address.parse()?)),
+                runtime.block_on(network::is_address_answering_tcp(address.parse()?)),
                 "no answer"
             );
             Ok(())

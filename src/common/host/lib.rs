@@ -16,7 +16,6 @@ pub mod foreground;
 pub mod hardware;
 pub mod iproute;
 pub mod layout;
-pub mod login_modules;
 pub mod memory;
 pub mod mounts;
 pub mod node;

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
+use lockkeeper_inspect::network;
 use lockkeeper_packages::plans;
 use lockkeeper_systemd::scripts::{self, ScriptSpec};
 use lockkeeper_workloads::{
@@ -14,7 +15,6 @@ use lockkeeper_workloads::{
 };
 use tracing::warn;
 
-use super::helper;
 use crate::{context::ExecutorContext, error::AnyError, workloads::record_file};
 
 const CONTAINER_NETWORK_REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,13 +45,13 @@ pub(crate) async fn run_network_test_container(
             ["/usr", "/lib", "/lib64"].into_iter().filter(|dir| Path::new(dir).exists());
         let mut paths: Vec<String> = libraries.map(str::to_owned).collect();
         paths.extend((!program.starts_with("/usr/")).then(|| program.clone()));
-        let mut command = vec![program, helper::CONTAINER_CONNECT_TEST_SUBCOMMAND.to_owned()];
+        let mut command = vec![program, network::CONTAINER_CONNECT_TEST_SUBCOMMAND.to_owned()];
         command.extend(witness.map(|witness| witness.to_string()));
         client.run_test_container(&paths, &command).await.map_err(|error| error.engine_message())
     };
     match run.await {
         Ok(0) => TestContainerOutcome::Connected,
-        Ok(status) if status == i64::from(helper::EXIT_ADDRESS_NOT_ANSWERING) => {
+        Ok(status) if status == i64::from(network::EXIT_ADDRESS_NOT_ANSWERING) => {
             TestContainerOutcome::Isolated
         }
         Ok(status) => {

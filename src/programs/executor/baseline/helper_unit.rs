@@ -1,8 +1,9 @@
-//! Runs [`helper`] in a transient unit that has the machine's network, and no privileges.
+//! Runs [`network`] in a transient unit that has the machine's network, and no privileges.
 
 use std::{io, os::fd::OwnedFd};
 
 use lockkeeper_core::error::format_error_chain;
+use lockkeeper_inspect::network;
 use lockkeeper_systemd::oneshot::{OneshotSpec, run_oneshot_unit};
 use lockkeeper_workloads::baseline::observed::{NetworkProbeTargets, NetworkState};
 use tokio::{
@@ -11,7 +12,6 @@ use tokio::{
     sync::Mutex,
 };
 
-use super::helper;
 use crate::context::ExecutorContext;
 
 /// Drop-ins for the name's prefixes set the user and the sandbox. No probe's name contains a colon.
@@ -46,9 +46,9 @@ async fn run_inspection_unit(
         let spec = OneshotSpec {
             name: INSPECTION_UNIT,
             description: "lockkeeper: inspection of the network",
-            argv: &[&program.to_string_lossy(), helper::INSPECT_NETWORK_SUBCOMMAND],
+            argv: &[&program.to_string_lossy(), network::INSPECT_NETWORK_SUBCOMMAND],
             environment: &[],
-            limit: helper::NETWORK_INSPECTION_TIMEOUT,
+            limit: network::NETWORK_INSPECTION_TIMEOUT,
             user: None,
         };
         run_oneshot_unit(&bus, &spec, &request, writer).await
@@ -63,7 +63,7 @@ async fn run_inspection_unit(
         }
         None
     };
-    let output_limit = helper::NETWORK_INSPECTION_TIMEOUT;
+    let output_limit = network::NETWORK_INSPECTION_TIMEOUT;
     if let Ok(Some(response)) = tokio::time::timeout(output_limit, read_response).await {
         return Ok(response);
     }

@@ -3,11 +3,9 @@
 
 pub(crate) mod containers;
 pub mod firewall;
-pub mod helper;
 mod helper_unit;
 mod settings;
 mod sites;
-mod sockets;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +13,8 @@ use std::{
 };
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob, packages::plan::PlanId};
-use lockkeeper_host::{login_modules, processes::list_processes};
+use lockkeeper_host::processes::list_processes;
+use lockkeeper_inspect::{login_modules, sockets};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,

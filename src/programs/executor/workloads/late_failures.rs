@@ -15,15 +15,13 @@ use lockkeeper_core::{
     quarantine::QuarantineEntry,
 };
 use lockkeeper_host::clock;
+use lockkeeper_inspect::edited_config::find_edited_file;
 use lockkeeper_workloads::{
     in_service::ServiceMemory,
     late_failures::{AUTOMATIC_ROLLBACK_PERIOD, find_failing_services, has_failed_by_itself},
 };
 
-use super::{
-    attribution::Attribution, edited_config::find_edited_file, record_file,
-    service_memory::load_memory,
-};
+use super::{attribution::Attribution, record_file, service_memory::load_memory};
 use crate::{
     changes::{
         self,

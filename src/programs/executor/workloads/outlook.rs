@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use lockkeeper_containers::{self as containers, ContainerInventory};
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::{boot, clock};
+use lockkeeper_inspect::supervisor;
 use lockkeeper_systemd::Systemd;
 use lockkeeper_workloads::{
     boot::BootDependencyGraph,
@@ -15,7 +16,7 @@ use lockkeeper_workloads::{
     supervisor::SUPERVISOR_UNIT_NAME as SUPERVISOR_UNIT,
 };
 
-use super::{checks, losses, record::add_processes, supervisor, users};
+use super::{checks, losses, record::add_processes, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     container_images::{rootless, survey::describe_image_upkeep},

@@ -7,6 +7,7 @@ use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::{
     clock, processes::list_processes, regular_file::read_regular_file, state_file,
 };
+use lockkeeper_inspect::supervisor;
 use lockkeeper_workloads::{
     baseline::program::{Comeback, Program},
     cron_jobs::{self, JobStarts},
@@ -19,7 +20,6 @@ use lockkeeper_workloads::{
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::supervisor;
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 const SCHEMA: u32 = 1;

@@ -6,6 +6,7 @@ use std::{path::Path, time::Duration};
 use lockkeeper_containers as containers;
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{clock, processes, state_file};
+use lockkeeper_inspect::edited_config::find_edited_file;
 use lockkeeper_stale::in_use::list_files_used_by_services;
 use lockkeeper_workloads::{
     boot::BootDependencyGraph,
@@ -19,10 +20,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use super::users::StepAfterRecordRefresh;
-use super::{
-    checks, edited_config::find_edited_file, losses, programs, record_file, stopped_since_record,
-    users,
-};
+use super::{checks, losses, programs, record_file, stopped_since_record, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     context::{ExecutorContext, RestoreProgress},

@@ -25,7 +25,8 @@ fn read_listening_sockets() -> Option<BTreeMap<u64, String>> {
 }
 
 /// Returns a fact for each lasting socket of the services in a `record` that has just been taken.
-pub(super) fn find_socket_facts(record: &WorkloadRecord) -> Vec<BaselineFact> {
+#[must_use]
+pub fn find_socket_facts(record: &WorkloadRecord) -> Vec<BaselineFact> {
     let mut sockets = read_listening_sockets().unwrap_or_default();
     sockets.retain(|_, path| is_lasting_socket_path(path));
     let mut facts = Vec::new();
@@ -45,7 +46,8 @@ pub(super) fn find_socket_facts(record: &WorkloadRecord) -> Vec<BaselineFact> {
 }
 
 /// Returns the paths of the listening sockets, and those of `facts` that are now links to one.
-pub(super) fn list_open_sockets(facts: &[&BaselineFact]) -> Option<BTreeSet<String>> {
+#[must_use]
+pub fn list_open_sockets(facts: &[&BaselineFact]) -> Option<BTreeSet<String>> {
     let mut open: BTreeSet<String> = read_listening_sockets()?.into_values().collect();
     for fact in facts {
         if let BaselineFact::Socket { path, .. } = fact

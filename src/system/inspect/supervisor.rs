@@ -19,7 +19,8 @@ const MAX_SUPERVISOR_CONFIG_FILES: usize = 1000;
 
 /// Returns the running programs that have `autostart=false`. Files that another user than root can
 /// change are skipped.
-pub(super) fn manually_started_supervisor_programs() -> Vec<String> {
+#[must_use]
+pub fn manually_started_supervisor_programs() -> Vec<String> {
     read_supervisor_config(Path::new("/")).manually_started_programs(&list_supervisor_processes())
 }
 

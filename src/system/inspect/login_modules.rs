@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
+use lockkeeper_host::{
     command::{HostCommand, last_lines},
     config_lines::read_lines_without_comments,
 };

@@ -17,7 +17,8 @@ const OTHER_EXTENSIONS: [&str; 8] = ["bak", "db", "lock", "log", "orig", "pid", 
 
 /// Returns a configuration file of the service `unit` that was written after `since`. Those are its unit's
 /// files, the files in /etc that its commands name, and what has its name in /etc and /etc/default.
-pub(super) fn find_edited_file(etc: &Path, unit: &SystemdUnit, since: Timestamp) -> Option<String> {
+#[must_use]
+pub fn find_edited_file(etc: &Path, unit: &SystemdUnit, since: Timestamp) -> Option<String> {
     let name = unit.name.strip_suffix(".service")?.split('@').next()?;
     // redis-server reads /etc/redis, but /etc/systemd belongs to no one service.
     let product =

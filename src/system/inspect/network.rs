@@ -30,7 +30,7 @@ pub const INSPECT_NETWORK_SUBCOMMAND: &str = "inspect-network";
 pub const CONTAINER_CONNECT_TEST_SUBCOMMAND: &str = "connect";
 /// The exit status of [`CONTAINER_CONNECT_TEST_SUBCOMMAND`] if the address does not answer.
 pub const EXIT_ADDRESS_NOT_ANSWERING: u8 = 10;
-pub(super) const NETWORK_INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
+pub const NETWORK_INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Many gateways never answer, and a slow one is simply not used as a witness.
 const GATEWAY_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(300);

@@ -1,0 +1,8 @@
+//! Measures what a machine's services offer and what they depend on: ports, sockets, modules and configuration
+//! files. It changes nothing, and `lockkeeper_workloads` judges the results.
+
+pub mod edited_config;
+pub mod login_modules;
+pub mod network;
+pub mod sockets;
+pub mod supervisor;
