@@ -97,6 +97,21 @@ impl UnitFiles {
             .collect()
     }
 
+    /// Returns the installed packages that `plan` updates, as `NAME:ARCH`, by a unit that comes from their source.
+    #[must_use]
+    pub fn updated_packages_by_unit(&self, plan: &Plan) -> BTreeMap<String, Vec<String>> {
+        let mut packages = BTreeMap::<String, Vec<String>>::new();
+        for package in plan.packages.iter().filter(|package| package.from.is_some()) {
+            let source = package.source_version();
+            let own = self.replaced_by(plan).find(|(_, own)| own.source_version() == source);
+            if let Some((file, _)) = own {
+                let name = format!("{}:{}", package.name, package.arch);
+                packages.entry(file.unit.clone()).or_default().push(name);
+            }
+        }
+        packages
+    }
+
     /// Returns the packages of `plan` that the `missing` workloads consist of, each with a message.
     /// The most likely cause is first.
     #[must_use]

@@ -2,6 +2,7 @@
 //! files. It changes nothing, and `lockkeeper_workloads` judges the results.
 
 pub mod edited_config;
+pub mod loader;
 pub mod login_modules;
 pub mod network;
 pub mod sockets;

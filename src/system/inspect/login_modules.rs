@@ -2,14 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
-use lockkeeper_host::{
-    command::{HostCommand, last_lines},
-    config_lines::read_lines_without_comments,
-};
+use lockkeeper_host::config_lines::read_lines_without_comments;
+
+use crate::loader::{library_dirs, preload_error};
 
 const PAM_FILES: [&str; 6] = [
     "etc/pam.d/sshd",
@@ -19,7 +17,6 @@ const PAM_FILES: [&str; 6] = [
     "etc/pam.d/common-account",
     "etc/pam.d/common-session",
 ];
-const LIBRARY_DIRS: [&str; 4] = ["usr/lib", "usr/lib64", "lib", "lib64"];
 
 /// Returns the loader's error for each such module that logins need.
 pub async fn find_broken_modules(root: &Path) -> BTreeMap<String, String> {
@@ -28,29 +25,12 @@ pub async fn find_broken_modules(root: &Path) -> BTreeMap<String, String> {
     let (dirs, mut broken) = (library_dirs(root), BTreeMap::new());
     for name in names {
         let error = match dirs.iter().map(|dir| dir.join(&name)).find(|file| file.exists()) {
-            Some(file) => load_error(&file).await,
+            Some(file) => preload_error(&file).await,
             None => Some("it is not installed".to_owned()),
         };
         broken.extend(error.map(|error| (name.trim_start_matches("security/").to_owned(), error)));
     }
     broken
-}
-
-/// Has the dynamic loader resolve all of the module's libraries and symbols. It only warns of a damaged file.
-async fn load_error(module: &Path) -> Option<String> {
-    let load = HostCommand::new("true").env("LD_BIND_NOW", "1").env("LD_PRELOAD", module);
-    let output = load.run_unchecked().await.ok()?;
-    let error = last_lines(&output.stderr, 1);
-    (!output.status.success() || !error.is_empty()).then_some(error)
-}
-
-/// The directories of the machine's own architecture.
-fn library_dirs(root: &Path) -> Vec<PathBuf> {
-    let dirs = LIBRARY_DIRS.map(|dir| root.join(dir));
-    let below = dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
-    let own =
-        below.filter(|dir| dir.file_name().to_string_lossy().starts_with(std::env::consts::ARCH));
-    own.map(|dir| dir.path()).chain(dirs.clone()).collect()
 }
 
 /// Leaves out the modules whose absence a login survives (pam.conf(5)).
@@ -77,6 +57,8 @@ fn needed_nss_modules(lines: &[String]) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[tokio::test]

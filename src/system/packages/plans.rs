@@ -523,3 +523,11 @@ pub fn enforce_rollback_policy(
     }
     Err(PackageError::NoRollback { packages: missing.join("; ") })
 }
+
+/// Returns the staged plans that can be read.
+#[must_use]
+pub fn load_staged_plans(layout: &SystemPathLayout) -> Vec<Plan> {
+    let ids = list_package_plans(layout).unwrap_or_default();
+    let staged = ids.iter().filter(|id| is_staged(layout, id));
+    staged.filter_map(|id| load_stored_plan(layout, id).ok()).collect()
+}

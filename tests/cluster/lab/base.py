@@ -100,6 +100,7 @@ CROWDED = f"""{MINIMAL}
     postgresql python3-systemd supervisor tmux ufw
 """
 SMALL_SERVER = f"{MINIMAL} busybox-static cron dovecot-imapd iptables nftables openssh-server postfix postgrey sudo unbound"
+SMALL_SERVER += " samba samba-vfs-modules"
 # The services that have a configuration test and are in no other base.
 DAEMONS = f"{MINIMAL} bind9 dovecot-imapd fail2ban mariadb-server nftables php-fpm postfix python3-systemd samba unbound"
 CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))

@@ -1,5 +1,7 @@
-"""On a server with Debian's Postfix, Dovecot, postgrey, sshd, nftables and Unbound as its own resolver, an update that ends mail,
-logins or name resolution is rolled back, although every unit stays active. A fix reaches chrooted daemons and Perl's modules, an
+"""On a server with Debian's Postfix, Dovecot, postgrey, Samba, sshd, nftables and Unbound as its own resolver, an update that ends
+mail, shares, logins or name resolution is rolled back, although every unit stays active.
+
+A fix reaches chrooted daemons and Perl's modules, an
 update of nftables leaves the rules of others, and a version that something else puts back is reported. Backups and deployments are
 not disturbed, and no reboot ends in emergency mode, or with the wrong web server.
 """
@@ -83,6 +85,7 @@ def scenario(lab: Lab) -> None:
             library_reaches_a_chrooted_daemon,
             nftables_leaves_other_rules,
             silent_mail_server_is_rolled_back,
+            broken_helper_or_plugin_is_rolled_back,
             broken_login_module_is_rolled_back,
             broken_resolver_is_rolled_back,
             reverted_update_is_reported,
@@ -120,6 +123,14 @@ def silent_mail_server_is_rolled_back(server: Server) -> None:
         assert f"mail {port}" in server.facts()
         server.add_broken(package, program)
         assert f"no longer greets on port {port}" in (reason := server.update("rolled-back", 150)), reason
+
+
+def broken_helper_or_plugin_is_rolled_back(server: Server) -> None:
+    """Both servers still greet their clients."""
+    for package, file in (("dovecot-core", "/usr/lib/dovecot/auth"), ("samba-vfs-modules", "/vfs/fruit.so")):
+        [path] = server.node.script(f"dpkg -L {package} | grep '{file}$'").split()
+        server.add_broken(package, path)
+        assert "cannot be loaded" in (reason := server.update("rolled-back", 150)) and path in reason, reason
 
 
 def broken_login_module_is_rolled_back(server: Server) -> None:

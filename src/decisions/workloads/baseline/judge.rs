@@ -122,6 +122,7 @@ impl BaselineComparison<'_> {
                 })
             }
             BaselineFact::LoginModules { broken } => self.judge_login_modules(broken),
+            BaselineFact::Files { owner, paths } => self.judge_files(owner, paths),
             BaselineFact::DefaultRoute { family } => fact_status_from_condition(
                 network.routes.iter().any(|route| route.family == *family),
                 || format!("the {family} default route is gone"),
@@ -192,6 +193,15 @@ impl BaselineComparison<'_> {
             BaselineFactStatus::Violated(format!(
                 "logins need {name}, which cannot be loaded: {error}"
             ))
+        })
+    }
+
+    /// An update may remove a file. The loader's error begins with the path.
+    fn judge_files(&self, owner: &str, paths: &[String]) -> BaselineFactStatus {
+        let error = paths.iter().find_map(|path| self.now.files.get(path)?.as_ref().err());
+        error.map_or(BaselineFactStatus::Holds, |error| {
+            let reason = Reason::from(format!("a program or plugin of {owner} cannot be loaded"));
+            BaselineFactStatus::Violated(reason.quoting(error).into())
         })
     }
 

@@ -65,6 +65,11 @@ pub enum BaselineFact {
     LoginModules {
         broken: Vec<String>,
     },
+    /// These programs and plugins could be loaded. They come from the same source package as the service `owner`.
+    Files {
+        owner: String,
+        paths: Vec<String>,
+    },
     DefaultRoute {
         family: IpFamily,
     },
@@ -137,6 +142,7 @@ impl BaselineFact {
             Self::Ssh { port, .. } => format!("ssh {port}"),
             Self::Mail { port, .. } => format!("mail {port}"),
             Self::LoginModules { .. } => "login modules".to_owned(),
+            Self::Files { owner, .. } => format!("files {owner}"),
             Self::DefaultRoute { family } => format!("route {}", family.to_string().to_lowercase()),
             Self::Address { address } => format!("address {address}"),
             Self::Dns { name, .. } => format!("dns {name}"),
@@ -169,6 +175,7 @@ impl BaselineFact {
             | Self::Socket { owner, .. }
             | Self::Http { owner, .. }
             | Self::Mail { owner, .. }
+            | Self::Files { owner, .. }
             | Self::Ssh { owner, .. } => Some(owner),
             Self::ConfigTest { unit } => Some(unit),
             Self::Program(program) => program.service.as_deref(),
@@ -221,6 +228,7 @@ impl fmt::Display for BaselineFact {
             Self::Ssh { owner, .. } => write!(f, "{owner} sends its banner"),
             Self::Mail { owner, .. } => write!(f, "{owner} greets its clients"),
             Self::LoginModules { .. } => f.write_str("those of PAM and NSS can be loaded"),
+            Self::Files { .. } => f.write_str("its programs and plugins can be loaded"),
             Self::DefaultRoute { family } => write!(f, "there is an {family} default route"),
             Self::Address { .. } => f.write_str("the static address is configured"),
             Self::Dns { .. } => f.write_str("the name resolves"),

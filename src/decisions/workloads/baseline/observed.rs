@@ -245,6 +245,8 @@ pub struct BaselineMeasurements {
     pub has_rebooted: bool,
     /// The tables that drop incoming packets.
     pub firewalls: BTreeSet<String>,
+    /// The loader's result for each program and plugin.
+    pub files: BTreeMap<String, Result<(), String>>,
     /// The loader's error for each module of PAM or NSS that logins need.
     pub broken_login_modules: Option<BTreeMap<String, String>>,
 }

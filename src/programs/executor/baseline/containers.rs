@@ -21,12 +21,7 @@ const CONTAINER_NETWORK_REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns whether a staged plan updates a container engine, its runtime or the firewall.
 pub(super) fn plan_updates_engine_or_firewall(context: &ExecutorContext) -> bool {
-    let layout = &context.layout;
-    let ids = plans::list_package_plans(layout).unwrap_or_default();
-    let staged = ids.iter().filter(|id| plans::is_staged(layout, id));
-    staged
-        .filter_map(|id| plans::load_stored_plan(layout, id).ok())
-        .any(|plan| changes_container_stack(&plan))
+    plans::load_staged_plans(&context.layout).iter().any(changes_container_stack)
 }
 
 /// Runs the executor's own program in a new container, where it connects to `witness`.

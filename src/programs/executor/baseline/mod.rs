@@ -2,6 +2,7 @@
 //! in [`lockkeeper_workloads::baseline`]; this module makes the measurements.
 
 pub(crate) mod containers;
+mod files;
 pub mod firewall;
 mod helper_unit;
 mod settings;
@@ -14,7 +15,7 @@ use std::{
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob, packages::plan::PlanId};
 use lockkeeper_host::processes::list_processes;
-use lockkeeper_inspect::{login_modules, sockets};
+use lockkeeper_inspect::{loader, login_modules, sockets};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
@@ -83,17 +84,27 @@ pub(crate) async fn add_network_baseline_to_record(
     let sockets = tokio::task::spawn_blocking(move || sockets::find_socket_facts(&services));
     let probes = settings::pre_update_network_probes(context, &config, &record).await;
     let mut now = BaselineMeasurements::default();
-    let (network, firewalls) =
-        tokio::join!(measure_network(context, &probes), firewall::find_facts(context));
+    let (network, firewalls, files) = tokio::join!(
+        measure_network(context, &probes),
+        firewall::find_facts(context),
+        files::find_facts(context, &required)
+    );
     match network {
         Ok(network) => now.network = network,
         Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
     }
     let settings = settings::read_network_settings(context, &record, &now.network).await;
     let mut more = sockets.await.unwrap_or_default();
-    match firewalls {
-        Ok(facts) => more.extend(facts),
-        Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
+    let files = files.map_err(|error| {
+        format!("the content of the update cannot be listed ({})", format_error_chain(&error))
+    });
+    for found in [firewalls, files] {
+        match found {
+            Ok(facts) => more.extend(facts),
+            Err(why) => {
+                record.warnings.push(format!("{why}, so it is not checked after an update"));
+            }
+        }
     }
     match programs::find(context, &required) {
         Ok(found) => more.extend(found.into_iter().map(BaselineFact::Program)),
@@ -300,6 +311,7 @@ async fn measure_baseline_facts(
                 BaselineFact::ContainerStart { .. }
                     | BaselineFact::Program(_)
                     | BaselineFact::LoginModules { .. }
+                    | BaselineFact::Files { .. }
                     | BaselineFact::Firewall { .. }
             )
     };
@@ -322,6 +334,11 @@ async fn measure_baseline_facts(
     if facts.iter().any(|fact| matches!(fact, BaselineFact::LoginModules { .. })) {
         now.broken_login_modules =
             Some(login_modules::find_broken_modules(&context.config_root).await);
+    }
+    for fact in facts {
+        if let BaselineFact::Files { paths, .. } = fact {
+            now.files.extend(loader::test_elf_files(paths.clone()).await);
+        }
     }
     let sites = facts.iter().filter_map(|fact| match fact {
         BaselineFact::Http { site, .. } => Some(site.clone()),

@@ -94,7 +94,7 @@ impl SuspectPackageCache {
 }
 
 /// Returns the files that the units `names` use, and the packages that own each of them.
-pub(super) async fn find_files_and_owners(
+pub(crate) async fn find_files_and_owners(
     context: &ExecutorContext,
     names: &[String],
     recorded: &[RecordedUnit],

@@ -4,7 +4,7 @@
 pub(super) mod address_conflict;
 pub(crate) mod after_rollback;
 pub mod as_user;
-pub(super) mod attribution;
+pub(crate) mod attribution;
 pub(super) mod boot_complete;
 mod check;
 pub(crate) mod checks;
