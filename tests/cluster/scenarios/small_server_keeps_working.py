@@ -28,6 +28,7 @@ forward-zone:
   forward-addr: {HOST}
 """
 NAT = "POSTROUTING -s 10.8.0.0/24 -j MASQUERADE"
+NFT_NAT = "add rule ip vpn out ip saddr 10.9.0.0/24 masquerade"
 WEB = """[Unit]
 After={after}
 [Service]
@@ -84,6 +85,7 @@ def scenario(lab: Lab) -> None:
             perl_module_reaches_its_service,
             library_reaches_a_chrooted_daemon,
             nftables_leaves_other_rules,
+            unsaved_nat_is_missed_after_a_reboot,
             silent_mail_server_is_rolled_back,
             broken_helper_or_plugin_is_rolled_back,
             broken_login_module_is_rolled_back,
@@ -116,6 +118,21 @@ def nftables_leaves_other_rules(server: Server) -> None:
     server.update()
     assert NAT in node.script("iptables -t nat -S"), "the update has flushed the VPN's rule"
     node.script("systemctl restart nftables")
+
+
+def unsaved_nat_is_missed_after_a_reboot(server: Server) -> None:
+    for command, name in (
+        (f"iptables -t nat -A {NAT}", "firewall nat 10.8.0.0/24"),
+        (f"nft 'add table ip vpn; add chain ip vpn out {{ type nat hook postrouting priority 100; }}; {NFT_NAT}'", "firewall nat 10.9.0.0/24"),
+    ):
+        server.node.script(command)
+        assert name in server.facts()
+        server.add_kernel()
+        server.update()
+        server.await_incident(name)
+        server.node.script(command)
+        server.await_end_of_incident(name)
+        server.node.script("systemctl restart nftables")
 
 
 def silent_mail_server_is_rolled_back(server: Server) -> None:

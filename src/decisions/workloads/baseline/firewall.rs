@@ -1,5 +1,5 @@
-//! Finds the tables of the packet filter that drop incoming packets. Rules for certain addresses do not count: bans
-//! and the rules of container networks come and go.
+//! Finds the tables of the packet filter that drop incoming packets, and the networks that it translates. Rules for
+//! certain addresses do not count: bans and the rules of container networks come and go.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,10 +47,46 @@ impl Rules {
     }
 }
 
+/// Returns whether this name from the functions below is a rule for source NAT, and not a table.
+#[must_use]
+pub fn is_nat(name: &str) -> bool {
+    name.starts_with("nat ")
+}
+
+fn nat_name(source: Option<&str>) -> String {
+    format!("nat {}", source.unwrap_or("all").trim_end_matches("/32"))
+}
+
+/// Docker's rules exclude their bridge or name a protocol, and other programs use chains of their own.
+fn nat_of_iptables(words: &[&str]) -> Option<String> {
+    let after = |option| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
+    let is_of_engine = words.windows(2).any(|pair| pair == ["!", "-o"]) || words.contains(&"-p");
+    (words[1] == "POSTROUTING"
+        && matches!(after("-j"), Some("MASQUERADE" | "SNAT"))
+        && !is_of_engine)
+        .then(|| nat_name(after("-s")))
+}
+
+fn nat_of_nftables(statements: &[Value]) -> Option<String> {
+    let matches = || statements.iter().map(|statement| &statement["match"]);
+    let is_of_engine =
+        matches().any(|one| one["op"] == "!=" && one["left"]["meta"]["key"] == "oifname");
+    let source = matches().find(|one| one["left"]["payload"]["field"] == "saddr");
+    let source =
+        source.map(|one| &one["right"]).and_then(|right| match right["prefix"]["addr"].as_str() {
+            Some(address) => Some(format!("{address}/{}", right["prefix"]["len"])),
+            None => right.as_str().map(str::to_owned),
+        });
+    let translates =
+        statements.iter().any(|one| one.get("masquerade").or_else(|| one.get("snat")).is_some());
+    (translates && !is_of_engine).then(|| nat_name(source.as_deref()))
+}
+
 /// Reads the output of `iptables-save`, for the `family` `ip` or `ip6`.
 #[must_use]
 pub fn tables_of_iptables(family: &str, saved: &str) -> BTreeSet<String> {
     let (mut rules, mut table) = (Rules::default(), String::new());
+    let mut nat = BTreeSet::new();
     for line in saved.lines() {
         // A comment or a log prefix is in quotes, and may look like options.
         let line = line.replace("\\\"", "");
@@ -59,6 +95,7 @@ pub fn tables_of_iptables(family: &str, saved: &str) -> BTreeSet<String> {
             [name] if name.starts_with('*') => table = format!("{family} {}", &name[1..]),
             [":INPUT", policy, ..] => rules.add(&table, INPUT, policy),
             ["-A", chain, ..] => {
+                nat.extend(nat_of_iptables(&words));
                 let is_for_some = words.windows(2).any(|pair| {
                     pair[0] != "!" && ["-s", "-d", "--dst-type", "--match-set"].contains(&pair[1])
                 });
@@ -70,7 +107,7 @@ pub fn tables_of_iptables(family: &str, saved: &str) -> BTreeSet<String> {
             _ => {}
         }
     }
-    rules.dropping_tables()
+    &rules.dropping_tables() | &nat
 }
 
 /// Reads the output of `nft --json list ruleset` (libnftables-json(5)).
@@ -83,6 +120,7 @@ pub fn tables_of_nftables(json: &str) -> BTreeSet<String> {
         |object: &Value| format!("{} {}", text(&object["family"]), text(&object["table"]));
     // Its own names are kept apart from the two fixed ones.
     let chain_of = |name: &Value| format!("chain {}", text(name));
+    let (mut nat, mut nat_chains) = (BTreeSet::new(), BTreeSet::new());
     for item in all["nftables"].as_array().into_iter().flatten() {
         let (chain, rule) = (&item["chain"], &item["rule"]);
         if chain["hook"] == "input" {
@@ -90,7 +128,14 @@ pub fn tables_of_nftables(json: &str) -> BTreeSet<String> {
                 if chain["policy"] == "drop" { DROP.to_owned() } else { chain_of(&chain["name"]) };
             rules.add(&table_of(chain), INPUT, &target);
         }
+        // `POSTROUTING` belongs to iptables, which prints it better.
+        if chain["hook"] == "postrouting" && chain["name"] != "POSTROUTING" {
+            nat_chains.insert((table_of(chain), text(&chain["name"])));
+        }
         let Some(statements) = rule["expr"].as_array() else { continue };
+        if nat_chains.contains(&(table_of(rule), text(&rule["chain"]))) {
+            nat.extend(nat_of_nftables(statements));
+        }
         // A match of iptables is opaque here, and may be a set of addresses.
         let is_for_some = |statement: &Value| {
             let (comparison, field) = (&statement["match"], statement["match"]["left"].to_string());
@@ -116,7 +161,7 @@ pub fn tables_of_nftables(json: &str) -> BTreeSet<String> {
             rules.add(&table_of(rule), &chain_of(&rule["chain"]), &target);
         }
     }
-    rules.dropping_tables()
+    &rules.dropping_tables() | &nat
 }
 
 #[cfg(test)]
@@ -188,6 +233,22 @@ mod tests {
                 "{ruleset}"
             );
         }
+    }
+
+    #[test]
+    fn only_an_administrators_source_nat_counts() {
+        let saved = "*nat\n-A POSTROUTING -s 10.8.0.0/24 -o eth0 -j MASQUERADE\n-A POSTROUTING -j SNAT --to-source 192.0.2.1\n\
+            -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE\n-A LIBVIRT_PRT -s 192.168.122.0/24 -j MASQUERADE\n\
+            -A POSTROUTING -s 172.17.0.2/32 -d 172.17.0.2/32 -p tcp -m tcp --dport 80 -j MASQUERADE\n";
+        assert_eq!(Vec::from_iter(tables_of_iptables("ip", saved)), ["nat 10.8.0.0/24", "nat all"]);
+        let rule = |chain, addr| {
+            let source = json!({"op": "==", "left": {"payload": {"field": "saddr"}}, "right": {"prefix": {"addr": addr, "len": 24}}});
+            json!({"rule": {"family": "ip", "table": "own", "chain": chain, "expr": [{"match": source}, {"masquerade": null}]}})
+        };
+        let out = json!({"chain": {"family": "ip", "table": "own", "name": "out", "hook": "postrouting"}});
+        let ruleset =
+            json!({"nftables": [out, rule("out", "10.9.0.0"), rule("engine", "10.88.0.0")]});
+        assert_eq!(Vec::from_iter(tables_of_nftables(&ruleset.to_string())), ["nat 10.9.0.0/24"]);
     }
 
     proptest! {

@@ -7,6 +7,7 @@ use lockkeeper_core::reason::Reason;
 
 use super::{
     BaselineFact,
+    firewall::is_nat,
     observed::{
         BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Port,
         Site, TcpReachability, TestContainerOutcome, TransportProtocol,
@@ -234,7 +235,10 @@ impl BaselineComparison<'_> {
         };
         match fact {
             BaselineFact::Program(program) => program.comeback != Comeback::Required,
-            BaselineFact::Firewall { is_saved, .. } => self.now.has_rebooted && !is_saved,
+            // A VPN or a failover may remove its NAT at any time.
+            BaselineFact::Firewall { table, is_saved } => {
+                is_nat(table) || (self.now.has_rebooted && !is_saved)
+            }
             BaselineFact::Port { owner, .. } | BaselineFact::Http { owner, .. } => {
                 let mut programs = self.record.baseline.iter().filter_map(BaselineFact::program);
                 programs.any(|program| program.service.as_ref() == Some(owner) && is_gone(program))

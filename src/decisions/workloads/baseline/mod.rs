@@ -111,7 +111,7 @@ pub enum BaselineFact {
     },
     /// A program without a unit of its own had been running for long.
     Program(Program),
-    /// The `table`, such as `ip filter`, dropped incoming packets of any sender.
+    /// The `table`, such as `ip filter`, dropped incoming packets of any sender. Or it is [a rule for NAT](firewall::is_nat).
     Firewall {
         table: String,
         /// A service loads a firewall, or the table has come back after an earlier reboot.
@@ -242,6 +242,9 @@ impl fmt::Display for BaselineFact {
                 write!(f, "it runs in {service}")
             }
             Self::Program(_) => f.write_str("it runs"),
+            Self::Firewall { table, .. } if firewall::is_nat(table) => {
+                f.write_str("it translates these senders' addresses")
+            }
             Self::Firewall { .. } => f.write_str("it drops incoming packets"),
             Self::Unknown => f.write_str("a later version of lockkeeper has recorded it"),
         }

@@ -243,7 +243,7 @@ pub struct BaselineMeasurements {
     pub processes: Vec<Process>,
     /// Whether the machine has rebooted since the record was taken.
     pub has_rebooted: bool,
-    /// The tables that drop incoming packets.
+    /// The tables that drop incoming packets, and the rules for NAT.
     pub firewalls: BTreeSet<String>,
     /// The loader's result for each program and plugin.
     pub files: BTreeMap<String, Result<(), String>>,

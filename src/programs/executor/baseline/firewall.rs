@@ -16,7 +16,7 @@ use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
         firewall::{
-            BAN_SERVICES, FIREWALL_SERVICES, NFTABLES_SERVICE, tables_of_iptables,
+            BAN_SERVICES, FIREWALL_SERVICES, NFTABLES_SERVICE, is_nat, tables_of_iptables,
             tables_of_nftables,
         },
     },
@@ -75,7 +75,7 @@ pub async fn main() -> io::Result<()> {
     io::stdout().write_all(&serde_json::to_vec(&tables)?)
 }
 
-/// Returns the tables that drop incoming packets.
+/// Returns the tables that drop incoming packets, and the rules for NAT.
 pub(super) async fn measure(context: &ExecutorContext) -> Result<BTreeSet<String>, String> {
     if !IPTABLES
         .iter()
@@ -133,8 +133,9 @@ pub(super) async fn find_facts(context: &ExecutorContext) -> Result<Vec<Baseline
             .await;
     let has_service = !services.map_err(|error| format_error_chain(&error))?.is_empty();
     let fact = |table: String| {
-        let is_saved =
-            has_service || programs::has_come_back(context, &BaselineFact::firewall_name(&table));
+        // Installers of VPNs often add their NAT beside a saved firewall.
+        let is_saved = (has_service && !is_nat(&table))
+            || programs::has_come_back(context, &BaselineFact::firewall_name(&table));
         BaselineFact::Firewall { table, is_saved }
     };
     Ok(tables.into_iter().map(fact).collect())
@@ -146,7 +147,9 @@ pub(crate) async fn repair(context: &ExecutorContext) -> Result<(), WorkloadErro
     let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
     let ignore = context.current_verify_settings().ignore;
     let tables = record.baseline.iter().filter_map(|fact| match fact {
-        BaselineFact::Firewall { table, .. } if !matches_any_glob(&ignore, &fact.name()) => {
+        BaselineFact::Firewall { table, .. }
+            if !is_nat(table) && !matches_any_glob(&ignore, &fact.name()) =>
+        {
             Some(table.clone())
         }
         _ => None,
