@@ -120,11 +120,11 @@ pub fn has_failed_by_itself(
     for event in events.iter().filter(|event| event.name == unit.name && event.at > confirmed) {
         match event.kind {
             WorkloadEventKind::Started => starts += u32::from(event.at > latest),
-            WorkloadEventKind::Failed => {}
+            // certbot and logrotate reload services. An edit is found by its file.
+            WorkloadEventKind::Reloaded | WorkloadEventKind::Failed => {}
             // A restart by hand first ends the service cleanly.
             WorkloadEventKind::Completed
             | WorkloadEventKind::Stopped
-            | WorkloadEventKind::Reloaded
             | WorkloadEventKind::Removed => return false,
         }
     }
@@ -157,7 +157,7 @@ mod tests {
             (0, &[(30, Stopped), (31, Started), (120, Failed)], true),
             (0, &[(3700, Failed)], false),
             (0, &[(100, Stopped), (101, Started), (120, Failed)], false),
-            (0, &[(100, Reloaded), (120, Failed)], false),
+            (0, &[(100, Reloaded), (120, Failed)], true),
             (0, &[(120, Failed), (200, Started), (210, Failed)], false),
             // The cycle of a later change has started it.
             (0, &[(70, Failed), (80, Started), (120, Failed)], true),
