@@ -39,3 +39,15 @@ fn catching_up_ends_after_two_hours() {
         |hours| step(&state, &policy, now(NOON + hours * HOUR, 0), Event::Tick).state.phase.name();
     assert_eq!([phase(1), phase(2)], ["probing", "steady"]);
 }
+
+#[test]
+fn a_machine_catches_up_after_sleeping_through_a_window() {
+    let policy = Policy { catches_up: true, ..policy("web-1") };
+    let woken = now(NOON, 20 * 3_600_000);
+    for (next_check, catches_up) in [(now(NIGHT - 5 * HOUR, 0), true), (woken, false)] {
+        let mut state = staged_state(now(NIGHT - 6 * HOUR, 0));
+        state.preparation.next_check = next_check.mono;
+        let state = step(&state, &policy, woken, Event::Tick).state;
+        assert_eq!(state.catches_up_until.is_some(), catches_up);
+    }
+}

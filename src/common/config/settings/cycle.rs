@@ -132,8 +132,8 @@ keys! {
         spread: Duration = ZERO, duration(ZERO, 7 * DAY);
         /// No update begins when less than this is left of an opening. Every window must be longer.
         min_remaining: Duration = 15 * MINUTE, duration(ZERO, 7 * DAY);
-        /// A machine that was off when a window opened installs its updates in the two hours after its
-        /// boot. Reboots still wait for a window.
+        /// A machine that was off or asleep when a window opened installs its updates in the two hours after it
+        /// is back. Reboots still wait for a window.
         catch_up: bool = false, boolean();
     }
 

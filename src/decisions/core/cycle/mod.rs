@@ -3,6 +3,7 @@
 
 pub mod adopt;
 pub mod blocker;
+mod catch_up;
 pub mod command;
 pub mod config_test;
 

@@ -1,9 +1,8 @@
 //! Resumes the state machine each time the agent starts. The stored state and the current boot id
 //! determine the phase to continue in, and its effect.
 
-use jiff::SignedDuration;
-
 use super::{
+    catch_up,
     policy::Policy,
     startup_wait::WorkloadStartupWait,
     state::{CycleOutcome, FailureCause, Job, Phase, PhaseEffectStatus, PreparationTask, State},
@@ -13,8 +12,6 @@ use crate::{
     reboot::rate_limit::RebootInitiator,
     time::{BootId, Now},
 };
-
-const CATCH_UP_PERIOD: SignedDuration = SignedDuration::from_hours(2);
 
 /// Continues from the stored `state`; `boot` is the current boot id. The returned effects are
 /// idempotent, because they may have run, partly or fully, before the agent stopped.
@@ -37,9 +34,7 @@ pub fn resume_from_stored_state(
             state.aborted_cycles = 0;
         }
         state.reboot_needed = crate::health::Evidence::No;
-        if has_missed_window(&state, policy, now) {
-            state.catches_up_until = now.wall.checked_add(CATCH_UP_PERIOD).ok();
-        }
+        catch_up::begin_if_window_was_missed(&mut state, policy, now);
     }
     if let Phase::Rebooting { job, .. } | Phase::Failed { job, cause: FailureCause::Reboot, .. } =
         &state.phase
@@ -147,14 +142,6 @@ pub fn resume_from_stored_state(
     }
     machine.advance_without_event();
     machine.into_step()
-}
-
-/// Returns whether the machine has to catch up, because a window has opened since its last sign of life.
-fn has_missed_window(state: &State, policy: &Policy, now: Now) -> bool {
-    let last_seen = state.preparation.last_ok.unwrap_or_default().max(state.entered.wall);
-    let mut openings = policy.schedule.openings(last_seen).filter_map(|window| window.opens);
-    policy.catches_up
-        && openings.find(|opens| *opens > last_seen).is_some_and(|opens| opens <= now.wall)
 }
 
 /// Clears an administrator's reboot request after the reboot has happened. Not called after a

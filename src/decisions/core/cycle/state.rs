@@ -145,7 +145,7 @@ pub struct State {
     pub quarantine: QuarantineMemory,
     #[serde(default, skip_serializing_if = "NextAttempt::is_empty")]
     pub next_attempt: NextAttempt,
-    /// Until when updates may be installed outside the windows, because the machine was off during the last one.
+    /// Until when updates may be installed outside the windows, because the machine was off or asleep during the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catches_up_until: Option<Timestamp>,
     /// The pause before the next attempt to start a cycle, and its reason.

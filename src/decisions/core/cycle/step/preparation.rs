@@ -9,6 +9,7 @@ use super::{Effect, EffectOutcome, PreparationTask, StateMachine};
 use crate::{
     change::Change,
     cycle::{
+        catch_up,
         event::RecheckHint,
         policy::Policy,
         request::RequestOutcome,
@@ -37,6 +38,7 @@ impl StateMachine<'_> {
         let due =
             self.state.preparation.requested || self.state.preparation.next_check <= self.now.mono;
         if idle && due && self.state.may_check_for_updates() {
+            catch_up::begin_after_sleep(&mut self.state, self.policy, self.now);
             let id = self.issue_effect(Effect::Check);
             self.state.preparation.requested = false;
             self.state.preparation.checks += 1;
