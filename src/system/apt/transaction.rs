@@ -4,6 +4,7 @@ use std::{io::Write as _, time::Duration};
 
 use lockkeeper_core::{
     cycle::failure_reason,
+    disturbance::DisturbanceKind,
     error::format_error_chain,
     packages::plan::{PackageChange, PackageRemoval, Plan, PlanId},
 };
@@ -36,10 +37,23 @@ use super::{
 pub struct PreparedInstallation {
     plan: Plan,
     before: DpkgState,
+    packages: Vec<installed::DpkgPackage>,
     log: TransactionLog,
     _lock: DailyLock,
     /// Records who writes to `/etc`, until the state after the installation is recorded.
     _watcher: Option<WriteWatcher>,
+}
+
+impl PreparedInstallation {
+    /// Returns whether the packages `names` were broken beforehand, and are no part of the plan. apt configures
+    /// such a package before it unpacks one that pre-depends on it, and stops if that fails.
+    fn had_broken_all(&self, names: &[String]) -> bool {
+        let was_broken = |name: &String| {
+            self.packages.iter().any(|package| package.name == *name && package.is_broken())
+                && self.plan.packages.iter().all(|package| package.name != *name)
+        };
+        !names.is_empty() && names.iter().all(was_broken)
+    }
 }
 
 /// Prepares an installation: verifies the stage, waits up to `lock_timeout` for other package
@@ -92,7 +106,14 @@ pub async fn prepare_installation(
     log_duration(&log, "saved the state before the update", started);
     rollback::booted::note_installation(layout, &plan)?;
     let before = repair::read_dpkg_state(layout).await?;
-    Ok(Ok(PreparedInstallation { plan, before, log, _lock: lock, _watcher: watcher }))
+    Ok(Ok(PreparedInstallation {
+        plan,
+        before,
+        packages: installed,
+        log,
+        _lock: lock,
+        _watcher: watcher,
+    }))
 }
 
 /// The maximum number of apt runs in one attempt. A killed dpkg leaves a package half unpacked,
@@ -136,19 +157,28 @@ pub async fn install_prepared_plan(
             break;
         }
     }
-    let unapplied =
-        installed::unapplied_changes(&ready.plan, &installed::query_dpkg_packages(layout).await?);
+    let packages = installed::query_dpkg_packages(layout).await?;
+    let unapplied = installed::unapplied_changes(&ready.plan, &packages);
     let (after, log) = (repair::read_dpkg_state(layout).await?, ready.log.read_attempt_or_empty());
     let reasons = log_errors::summarize_apt_log_errors(&log);
-    let outcome = determine_install_outcome(unapplied, &ready.before, &after, &reasons);
+    let mut blamed = log_errors::find_failed_packages(&log);
+    let mut outcome = determine_install_outcome(unapplied, &ready.before, &after, &reasons);
+    if matches!(outcome, TransactionOutcome::Failed { .. }) && ready.had_broken_all(&blamed.names) {
+        blamed.disturbance = Some(DisturbanceKind::NotStarted);
+        if packages == ready.packages && !after.is_interrupted {
+            let names = blamed.names.join(", ");
+            let reason =
+                format!("the update needs {names}, which dpkg cannot configure ({reasons})");
+            outcome = TransactionOutcome::Refused { reason };
+        }
+    }
     if matches!(outcome, TransactionOutcome::Complete) && !reasons.is_empty() {
         tracing::warn!("everything is installed, but there were errors: {reasons}");
     }
-    if matches!(outcome, TransactionOutcome::Failed { .. }) {
-        let blamed = log_errors::find_failed_packages(&log);
-        if let Err(error) = quarantine::store_blamed_packages(layout, &ready.plan.id, blamed) {
-            tracing::warn!("cannot record which packages failed: {}", format_error_chain(&error));
-        }
+    if matches!(outcome, TransactionOutcome::Failed { .. })
+        && let Err(error) = quarantine::store_blamed_packages(layout, &ready.plan.id, blamed)
+    {
+        tracing::warn!("cannot record which packages failed: {}", format_error_chain(&error));
     }
     // Writing this line also updates the log's mtime, which marks the end of the transaction for
     // the `after` manifest.

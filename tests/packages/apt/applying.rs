@@ -206,18 +206,31 @@ async fn a_failing_preinst_fails_the_plan_and_leaves_nothing_half_done() {
     assert_eq!((system.version("bad"), system.version("good")), ("ii 1.0".into(), "ii 1.1".into()));
 }
 
-#[tokio::test]
-async fn an_already_broken_package_does_not_fail_a_fully_installed_plan() {
-    let sick = Package::new("sick", "1.0").script("postinst", "[ ! -e /sick ]");
-    let archive = Archive::with(&[sick, Package::new("alpha", "1.0")]);
+fn system_with_half_configured_package() -> (Archive, System) {
+    let sick = || Package::new("sick", "1.0").script("postinst", "[ ! -e /sick ]");
+    let archive = Archive::with(&[sick(), Package::new("alpha", "1.0")]);
     let system = System::with(&archive, &["sick", "alpha"]);
     system.write("sick", "");
-    let again = Package::new("sick", "1.0").script("postinst", "[ ! -e /sick ]");
     let dir = readable_temp_dir();
-    let deb = again.build(dir.path());
+    let deb = sick().build(dir.path());
     assert!(!system.dpkg().arg("-i").arg(deb).output().unwrap().status.success());
     assert_eq!(system.version("sick"), "iF 1.0");
+    (archive, system)
+}
 
+#[tokio::test]
+async fn a_plan_that_cannot_get_past_an_already_broken_package_is_refused() {
+    let (archive, system) = system_with_half_configured_package();
+    archive.publish(&[Package::new("alpha", "1.1").field("Pre-Depends", "sick (>= 1.0)")]);
+    let plan = check_and_stage(&system).await;
+    let reason = refusal_reason(apply(&system, &plan.id).await);
+    assert!(reason.starts_with("the update needs sick, which dpkg cannot configure"), "{reason}");
+    assert_eq!(system.version("alpha"), "ii 1.0");
+}
+
+#[tokio::test]
+async fn an_already_broken_package_does_not_fail_a_fully_installed_plan() {
+    let (archive, system) = system_with_half_configured_package();
     archive.publish(&[Package::new("alpha", "1.1")]);
     let plan = check_and_stage(&system).await;
     assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
