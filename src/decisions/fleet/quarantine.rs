@@ -3,11 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper_core::quarantine::{QuarantineEntry, status::QuarantineStatus};
+use lockkeeper_core::{
+    packages::version::NamedVersion,
+    quarantine::{QuarantineEntry, status::QuarantineStatus},
+};
 
 use super::overview::{Fleet, FleetMachine};
 
 impl FleetMachine {
+    /// Returns the package of `entry` that something else than lockkeeper has installed here.
+    pub(crate) fn bypassing_package(&self, entry: &QuarantineEntry) -> Option<&NamedVersion> {
+        self.quarantine_status()?.bypassed.get(&entry.id)
+    }
+
     pub(super) fn quarantine_status(&self) -> Option<&QuarantineStatus> {
         self.report()?.quarantine.as_ref()
     }

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from lab import names, repo
+from lab.failures import status_text
 from lab.fleet import Lab
 from lab.net import HOST
 from lab.real_packages import Deb, RealPackages, rebuilt, with_other_library
@@ -91,6 +92,7 @@ def scenario(lab: Lab) -> None:
             broken_login_module_is_rolled_back,
             broken_resolver_is_rolled_back,
             reverted_update_is_reported,
+            bypassed_quarantine_is_reported,
             backup_keeps_its_service_stopped,
             command_through_sudo_is_awaited,
             run_of_puppet_is_awaited,
@@ -185,6 +187,23 @@ def reverted_update_is_reported(server: Server) -> None:
     node.script("apt-mark hold netbase")
     node.look()
     assert not is_reported(), node.explain()
+
+
+def bypassed_quarantine_is_reported(server: Server) -> None:
+    """As Puppet does for a package with `ensure => latest`."""
+    node = server.node
+    server.add_broken("postfix", "/usr/lib/postfix/sbin/smtpd")
+    server.update("rolled-back", 150)
+    node.look()
+    assert "Nothing to do" in status_text(node), status_text(node)
+    server.install("postfix")
+    for _ in range(2):
+        node.look()
+        assert "apt-cache policy postfix" in status_text(node), status_text(node)
+    server.add_raised("postfix")
+    server.install("postfix")
+    node.look()
+    assert "apt-cache policy" not in status_text(node), status_text(node)
 
 
 def assert_is_awaited(server: Server, name: str, invariant: Callable[[], object]) -> None:

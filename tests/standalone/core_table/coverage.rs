@@ -59,7 +59,7 @@ fn event_index(event: &Event) -> usize {
         Event::Install(_) => 16,
         Event::QuarantineRead(_) => 17,
         Event::QuarantineLifted(_) => 18,
-        Event::QuarantineSuperseded(_) => 19,
+        Event::QuarantineCompared { .. } => 19,
         Event::ChangesFound(_) => 20,
         Event::OldCode(_) => 21,
         Event::NamesMatched(_) => 22,

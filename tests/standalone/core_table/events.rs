@@ -72,7 +72,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("packages: broken", Event::Packages(broken_packages())),
         ("plan 0 quarantined", Event::QuarantineRead(quarantine::of_plan(0))),
         ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
-        ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
+        ("superseded", quarantine::superseded(0)),
         ("facts for retries", Event::RetryFacts(Box::default())),
         (
             "refused order",

@@ -342,13 +342,16 @@ fn earlier_denial_is_not_reported_for_another_quarantined_version() {
     }
 }
 
+pub(super) fn superseded(plan: u32) -> Event {
+    Event::QuarantineCompared { superseded: [entry_for_plan(plan).id].into(), installed: [].into() }
+}
+
 #[test]
 fn the_versions_of_a_failed_machine_end_no_entry() {
-    let superseded = || Event::QuarantineSuperseded([entry_for_plan(1).id].into());
     let [(_, failed), ..] = states(now(NIGHT, 0));
     for (state, is_counted) in [(failed, false), (staged_state(now(NIGHT, 0)), true)] {
         let mut agent = Agent { state, policy: policy("web-1"), now: now(NIGHT, 0) };
-        agent.send(superseded());
+        agent.send(superseded(1));
 
         assert_eq!(agent.state.quarantine.superseded.len(), usize::from(is_counted));
     }

@@ -56,8 +56,8 @@ pub enum Event {
     QuarantineRead(Quarantine),
     /// Versions were lifted from the quarantine, which applies to this machine's own entries too.
     QuarantineLifted(Lift),
-    /// An update check has found that the machine has newer versions than these quarantine entries.
-    QuarantineSuperseded(BTreeSet<String>),
+    /// A check has found the entries that newer versions have superseded, and the quarantined packages that are installed.
+    QuarantineCompared { superseded: BTreeSet<String>, installed: BTreeSet<NamedVersion> },
     /// An update check has measured what the [retries](crate::quarantine::retry) wait for.
     RetryFacts(Box<RetryFacts>),
     /// An administrator has accepted these failures between cycles.

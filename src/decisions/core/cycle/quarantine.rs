@@ -1,7 +1,7 @@
 //! The agent's copy of the [quarantine](crate::quarantine), and the conditions under which the fleet
 //! goes on without a halt.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use crate::{
     packages::{
         kept_back::{KeepBackReason, KeptBackPackage},
         plan::PlanId,
+        version::NamedVersion,
     },
     quarantine::{
         Quarantine, QuarantineChange, QuarantineEntry, QuarantinedVersion,
@@ -31,6 +32,9 @@ pub struct QuarantineMemory {
     pub unwritten: Option<QuarantineChange>,
     /// The entries of which the last check has found newer versions installed.
     pub superseded: BTreeSet<String>,
+    /// By entry, a package that this machine has kept back, and that something else has then installed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub bypassed: BTreeMap<String, NamedVersion>,
     /// The attempts to lift this machine's own entries.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retries: Vec<Retry>,
@@ -129,6 +133,19 @@ impl QuarantineMemory {
         self.retries = retries;
     }
 
+    /// `installed` are the quarantined packages that a check has found, and `kept_back` is from the check before.
+    pub(crate) fn note_installed(
+        &mut self,
+        installed: &BTreeSet<NamedVersion>,
+        kept_back: &[KeptBackPackage],
+    ) {
+        let skipped = kept_back.iter().filter_map(|kept| {
+            Some((kept.why.quarantine.clone()?, NamedVersion::new(&kept.name, &kept.version)))
+        });
+        let all = skipped.chain(std::mem::take(&mut self.bypassed));
+        self.bypassed = all.filter(|(_, package)| installed.contains(package)).collect();
+    }
+
     /// Evaluates the check at `checked`, which has found `kept_back`.
     pub(crate) fn status(
         &self,
@@ -147,12 +164,9 @@ impl QuarantineMemory {
                     .is_some_and(|entry| entry.versions.iter().all(is_in_batch))
         };
         let gone = self.retries.iter().filter(is_gone).map(|retry| retry.entry.clone()).collect();
-        QuarantineStatus::after_check(
-            self.entries(),
-            kept_back,
-            &(&self.superseded | &gone),
-            checked,
-        )
+        let superseded = &self.superseded | &gone;
+        let status = QuarantineStatus::after_check(self.entries(), kept_back, &superseded, checked);
+        QuarantineStatus { bypassed: self.bypassed.clone(), ..status }
     }
 
     /// Takes over what the store has. A failure of this `node` that is missing there, and was not

@@ -7,7 +7,10 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::entries::{Quarantine, QuarantineEntry, QuarantinedVersion};
-use crate::packages::{kept_back::KeptBackPackage, version::InstalledPackage};
+use crate::packages::{
+    kept_back::KeptBackPackage,
+    version::{InstalledPackage, NamedVersion},
+};
 
 /// After this long, a version that a machine is not offered is not going to reach its mirror.
 const LONGEST_MIRROR_LAG: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -23,6 +26,9 @@ pub struct QuarantineStatus {
     /// What the machine will do about its own entries.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub retries: BTreeMap<String, RetryOutlook>,
+    /// By entry, a package that something else than lockkeeper has installed despite it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub bypassed: BTreeMap<String, NamedVersion>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +87,7 @@ impl QuarantineStatus {
             !waiting.contains(&entry.id) && (is_old || superseded.contains(&entry.id))
         };
         let passed = entries.filter(has_passed).map(|entry| entry.id.clone());
-        Self { passed: passed.collect(), waiting, retries: BTreeMap::new() }
+        Self { passed: passed.collect(), waiting, ..Self::default() }
     }
 }
 

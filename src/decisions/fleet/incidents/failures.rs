@@ -13,7 +13,10 @@ use lockkeeper_core::{
 };
 
 use super::{
-    holds::{all_halts, is_deliberate, lift_step, of_groups, quarantine_effects, resume_step},
+    holds::{
+        all_halts, bypass_step, is_deliberate, lift_step, of_groups, quarantine_effects,
+        resume_step,
+    },
     incident::Incident,
 };
 use crate::{
@@ -284,6 +287,9 @@ impl<'a> Failure<'a> {
 
     /// Returns the step, and whether it is to wait for a machine that is recovering.
     fn next_step(&self, fleet: &Fleet, halted_groups: &[&str]) -> (NextStep, bool) {
+        if let Some(step) = self.entries.iter().find_map(|entry| bypass_step(fleet, entry)) {
+            return (step, false);
+        }
         let failing = || self.culprits.iter().filter(|culprit| culprit.is_failing);
         let Some(first) = failing().min_by_key(|culprit| culprit.way_out() == Some(WayOut::Itself))
         else {

@@ -4,7 +4,7 @@
 use lockkeeper_core::{
     lock::{author::Author, semaphore::GroupHalt},
     quarantine::QuarantineEntry,
-    text::{abbreviated_list, counted_with_verb, shell_quote},
+    text::{abbreviated_list, counted_with_verb, shell_operand, shell_quote},
 };
 
 use super::incident::Incident;
@@ -43,6 +43,22 @@ pub(super) fn resume_step(fleet: &Fleet, groups: &[&str], advice: &str) -> NextS
 
 pub(super) fn lift_step(fleet: &Fleet, entry: &QuarantineEntry, advice: &str) -> NextStep {
     NextStep::run(fleet, &[], advice, entry.lift_command()).with_button("lift")
+}
+
+/// Returns the step if a machine has a version of `entry` that lockkeeper has kept back there.
+pub(super) fn bypass_step(fleet: &Fleet, entry: &QuarantineEntry) -> Option<NextStep> {
+    let own = fleet
+        .machines
+        .values()
+        .filter_map(|one| Some((&*one.record.name, one.bypassing_package(entry)?)));
+    let (names, packages): (Vec<_>, Vec<_>) = own.unzip();
+    let package = packages.first()?;
+    let advice = format!(
+        "A person or a program has installed {package} with apt, which does not know the quarantine. \
+         Lift it if that version works, or else install another. To list the versions"
+    );
+    let command = format!("apt-cache policy {}", shell_operand(&package.name));
+    Some(NextStep::run(fleet, &names, &advice, command))
 }
 
 /// Returns the sentences about `entry`, whose `problem` lists the machines that wait for it.
@@ -107,7 +123,9 @@ pub(super) fn tell_deliberate_holds(fleet: &Fleet) -> impl Iterator<Item = Incid
                 headline: format!("{} is quarantined by {}", entry.summary(), entry.by),
                 reasons: vec![(Vec::new(), entry.reason.clone())],
                 effects: quarantine_effects(fleet, entry, &problem).split_off(1),
-                step: NextStep::nothing("a newer version is installed when it appears"),
+                step: bypass_step(fleet, entry).unwrap_or_else(|| {
+                    NextStep::nothing("a newer version is installed when it appears")
+                }),
                 entry: Some(entry),
                 causes: vec![problem],
                 ..Incident::default()

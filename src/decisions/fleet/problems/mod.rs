@@ -229,7 +229,9 @@ pub(crate) fn quarantine_problem<'a>(fleet: &'a Fleet, entry: &QuarantineEntry) 
             )
         })
         .collect();
-    let severity = if machines.is_empty() { Severity::Info } else { Severity::Warning };
+    let is_bypassed = fleet.machines.values().any(|one| one.bypassing_package(entry).is_some());
+    let severity =
+        if machines.is_empty() && !is_bypassed { Severity::Info } else { Severity::Warning };
     Problem {
         machines,
         subject: Some(entry.summary()),

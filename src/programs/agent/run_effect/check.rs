@@ -95,6 +95,7 @@ pub(super) async fn check_for_updates(
         named,
         superseded,
         installed: _,
+        quarantined,
     } = parse_executor_response(&response)?;
     if let Some(named) = named {
         let _ = context.inputs.send(DriverInput::Event(Event::NamesMatched(named)));
@@ -125,7 +126,8 @@ pub(super) async fn check_for_updates(
         channel,
         of_stage: None,
     })));
-    let _ = context.inputs.send(DriverInput::Event(Event::QuarantineSuperseded(superseded)));
+    let compared = Event::QuarantineCompared { superseded, installed: quarantined };
+    let _ = context.inputs.send(DriverInput::Event(compared));
     container_images::pull_container_images(&context, executor, pull_wait).await;
     Ok(EffectOutcome::Checked {
         plan,

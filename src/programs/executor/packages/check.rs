@@ -91,6 +91,7 @@ pub async fn check_for_package_updates(
         named,
         superseded: BTreeSet::new(),
         installed: BTreeSet::new(),
+        quarantined: BTreeSet::new(),
         stale: None,
         release: None,
         notes,

@@ -156,8 +156,11 @@ impl<'a> StateMachine<'a> {
             }
             Event::QuarantineLifted(lift) => self.lift_quarantine(&lift),
             // A failed machine checks too, but its newer versions may yet be rolled back.
-            Event::QuarantineSuperseded(_) if self.state.phase.job_holding_slot().is_some() => {}
-            Event::QuarantineSuperseded(entries) => self.state.quarantine.superseded = entries,
+            Event::QuarantineCompared { .. } if self.state.phase.job_holding_slot().is_some() => {}
+            Event::QuarantineCompared { superseded, installed } => {
+                self.state.quarantine.superseded = superseded;
+                self.state.quarantine.note_installed(&installed, &self.state.preparation.kept_back);
+            }
             Event::RetryFacts(facts) => self.note_retry_facts(&facts),
             Event::LossesAccepted(names) => self.note_accepted_losses(&names),
             Event::RollBack(request) => self.request_rollback(request),
