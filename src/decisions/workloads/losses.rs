@@ -81,6 +81,7 @@ impl Losses {
                 Some(BaselineFact::Program(_) | BaselineFact::Firewall { .. }) => {
                     format!("{name} is gone")
                 }
+                Some(BaselineFact::Guest(_)) => format!("{name} no longer runs"),
                 _ if is_mount(name) => format!("{name} is no longer mounted"),
                 _ => format!("{name}{owner} has not worked since an update"),
             };

@@ -145,6 +145,21 @@ impl RebootOutlook {
                        save them, as with netfilter-persistent";
             WorkloadRebootPrediction::lost(fact.name(), WorkloadStarter::Nobody, why.to_owned())
         }));
+        self.workloads.extend(facts.iter().filter_map(BaselineFact::guest).map(|guest| {
+            let starter = match guest.after_reboot {
+                WorkloadAfterReboot::ByItself => WorkloadStarter::Boot,
+                WorkloadAfterReboot::LeftDown => WorkloadStarter::Cluster,
+                _ => WorkloadStarter::Nobody,
+            };
+            let restore = if guest.is_restored() { RestoreMode::Required } else { RestoreMode::No };
+            let prediction = (guest.after_reboot, guest.describe_comeback().to_owned());
+            WorkloadRebootPrediction::new(
+                guest.to_string(),
+                (Some(starter), false),
+                prediction,
+                restore,
+            )
+        }));
         // Supervisor's configuration names its programs better.
         let is_lost = |program: &&Program| {
             program.comeback == Comeback::Unlikely

@@ -15,6 +15,7 @@ use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{clock, command::own_executable, layout::SystemPathLayout};
 use lockkeeper_systemd::Systemd;
 use lockkeeper_workloads::{
+    baseline::guest::Guest,
     cluster::ClusterManagers,
     fail_fast::FailureStreaks,
     record::{ContainerEngine, WorkloadRecord},
@@ -62,6 +63,8 @@ pub(super) struct BaselinePollMemory {
     pub(super) has_repaired_firewall: bool,
     /// The services that did not run before the reboot, and hold the port of one that has failed since.
     pub(super) port_rivals: BTreeSet<String>,
+    /// The guests that have to run, and did not at the last poll.
+    pub(super) stopped_guests: Vec<Guest>,
     pub(super) streaks: FailureStreaks,
 }
 

@@ -445,7 +445,7 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn retry_workload_restore(&self) -> Result<Json<Vec<String>>, Error> {
         let _guard = self.workloads_lock.lock().await;
-        baseline::repair_networking(&self.context).await;
+        baseline::repair_baseline(&self.context).await;
         json_reply(&restore::retry_workload_restore(&self.context).await?)
     }
 

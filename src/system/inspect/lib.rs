@@ -1,7 +1,8 @@
-//! Measures what a machine's services offer and what they depend on: ports, sockets, modules and configuration
-//! files. It changes nothing, and `lockkeeper_workloads` judges the results.
+//! Measures what a machine's services offer and what they depend on: ports, sockets, guests, modules and
+//! configuration files. It changes nothing, and `lockkeeper_workloads` judges the results.
 
 pub mod edited_config;
+pub mod guests;
 pub mod loader;
 pub mod login_modules;
 pub mod network;

@@ -101,6 +101,7 @@ CROWDED = f"""{MINIMAL}
 """
 SMALL_SERVER = f"{MINIMAL} busybox-static cron dovecot-imapd iptables nftables openssh-server postfix postgrey sudo unbound"
 SMALL_SERVER += " samba samba-vfs-modules"
+GUESTS = f"{MINIMAL} busybox-static incus-base incus-client libvirt-clients libvirt-daemon-system lxc polkitd qemu-system-x86 uidmap"
 # The services that have a configuration test and are in no other base.
 DAEMONS = f"{MINIMAL} bind9 dovecot-imapd fail2ban mariadb-server nftables php-fpm postfix python3-systemd samba unbound"
 CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))
@@ -119,6 +120,7 @@ OUTDATED = {
     "crowded": ("bookworm", CROWDED),
     "crowded-nights": ("bookworm", f"{CROWDED} ca-certificates docker-compose docker.io nginx redis-server"),
     "small-server": ("bookworm", SMALL_SERVER),
+    "guests": ("trixie", GUESTS),
     "firewalls": ("bookworm", f"{MINIMAL} busybox-static firewalld iptables-persistent nftables"),
     "daemons-12": ("bookworm", DAEMONS),
     "daemons-13": ("trixie", DAEMONS),

@@ -453,10 +453,7 @@ async fn machines_without_a_service_are_listed_and_machined_is_optional() {
     ]);
     let _machines = machines.serve(bus.connect().await).await;
     let found = systemd.manually_started_guests().await.unwrap();
-    assert_eq!(
-        found.iter().map(|found| found.name.as_str()).collect::<Vec<_>>(),
-        ["scratch", "vm"]
-    );
+    assert_eq!(found.iter().map(|found| found.name.as_str()).collect::<Vec<_>>(), ["scratch"]);
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use lockkeeper_core::reason::Reason;
 use super::{
     BaselineFact,
     firewall::is_nat,
+    guest::Guest,
     observed::{
         BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Port,
         Site, TcpReachability, TestContainerOutcome, TransportProtocol,
@@ -16,7 +17,7 @@ use super::{
     select::{count_tcp_ports, required_workload_of_unit},
     sockets::is_lasting_socket_path,
 };
-use crate::{record::WorkloadRecord, unit::SystemdUnit};
+use crate::{boot::WorkloadAfterReboot, record::WorkloadRecord, unit::SystemdUnit};
 
 /// The result of comparing one fact.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +175,7 @@ impl BaselineComparison<'_> {
                 })
             }
             BaselineFact::Program(program) => self.judge_program(program),
+            BaselineFact::Guest(guest) => self.judge_guest(guest),
             BaselineFact::Firewall { table, .. } => {
                 fact_status_from_condition(self.now.firewalls.contains(table), || {
                     format!(
@@ -206,6 +208,21 @@ impl BaselineComparison<'_> {
         })
     }
 
+    fn judge_guest(&self, guest: &Guest) -> BaselineFactStatus {
+        match guest.after_reboot {
+            _ if guest.is_among(&self.now.running_guests) => BaselineFactStatus::Holds,
+            WorkloadAfterReboot::LeftDown => BaselineFactStatus::Undecided,
+            WorkloadAfterReboot::Lost if !self.now.has_rebooted => BaselineFactStatus::Undecided,
+            // It was deleted, or was ephemeral.
+            WorkloadAfterReboot::ByItself | WorkloadAfterReboot::StartedByLockkeeper
+                if guest.is_among(&self.now.undefined_guests) =>
+            {
+                BaselineFactStatus::Holds
+            }
+            _ => BaselineFactStatus::Violated(format!("{guest} no longer runs")),
+        }
+    }
+
     fn judge_program(&self, program: &Program) -> BaselineFactStatus {
         let BaselineMeasurements { processes, has_rebooted, .. } = self.now;
         let known: Vec<&Program> =
@@ -235,6 +252,8 @@ impl BaselineComparison<'_> {
         };
         match fact {
             BaselineFact::Program(program) => program.comeback != Comeback::Required,
+            // Without a reboot, its user may have shut it down.
+            BaselineFact::Guest(guest) => !(self.now.has_rebooted && guest.is_restored()),
             // A VPN or a failover may remove its NAT at any time.
             BaselineFact::Firewall { table, is_saved } => {
                 is_nat(table) || (self.now.has_rebooted && !is_saved)
@@ -305,6 +324,7 @@ impl BaselineComparison<'_> {
             BaselineFact::Dns { host: Some(_), .. }
             | BaselineFact::Http { .. }
             | BaselineFact::Program(_)
+            | BaselineFact::Guest(_)
             | BaselineFact::DefaultRoute { family: IpFamily::Ipv6 } => true,
             _ => false,
         }

@@ -5,6 +5,7 @@
 //! update into facts, and [`judge`] compares each fact with the measurements after it.
 
 pub mod firewall;
+pub mod guest;
 pub mod judge;
 pub mod observed;
 pub mod program;
@@ -20,6 +21,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use self::{
+    guest::Guest,
     observed::{IpFamily, Port, Site},
     program::Program,
 };
@@ -111,6 +113,8 @@ pub enum BaselineFact {
     },
     /// A program without a unit of its own had been running for long.
     Program(Program),
+    /// A virtual machine or a system container was running.
+    Guest(Guest),
     /// The `table`, such as `ip filter`, dropped incoming packets of any sender. Or it is [a rule for NAT](firewall::is_nat).
     Firewall {
         table: String,
@@ -152,6 +156,7 @@ impl BaselineFact {
             Self::ContainerNetwork { engine, .. } => format!("containers {engine}"),
             Self::ConfigTest { unit } => format!("config {unit}"),
             Self::Program(program) => program.name(),
+            Self::Guest(guest) => guest.to_string(),
             Self::Firewall { table, .. } => Self::firewall_name(table),
             Self::Unknown => "unknown fact".to_owned(),
         }
@@ -191,6 +196,14 @@ impl BaselineFact {
         }
     }
 
+    #[must_use]
+    pub const fn guest(&self) -> Option<&Guest> {
+        match self {
+            Self::Guest(guest) => Some(guest),
+            _ => None,
+        }
+    }
+
     /// Returns the container engine that the fact is about, if any.
     #[must_use]
     pub const fn engine(&self) -> Option<ContainerEngine> {
@@ -213,6 +226,7 @@ impl BaselineFact {
                 | Self::DefaultRoute { .. }
                 | Self::Address { .. }
                 | Self::Program(_)
+                | Self::Guest(_)
         )
     }
 }
@@ -241,7 +255,7 @@ impl fmt::Display for BaselineFact {
             Self::Program(Program { service: Some(service), .. }) => {
                 write!(f, "it runs in {service}")
             }
-            Self::Program(_) => f.write_str("it runs"),
+            Self::Program(_) | Self::Guest(_) => f.write_str("it runs"),
             Self::Firewall { table, .. } if firewall::is_nat(table) => {
                 f.write_str("it translates these senders' addresses")
             }

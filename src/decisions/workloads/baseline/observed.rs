@@ -10,6 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::guest::Guest;
 use crate::{container::ContainerEngine, process::Process};
 
 /// The units that are SSH servers. Only their ports get a banner probe.
@@ -241,6 +242,9 @@ pub struct BaselineMeasurements {
     /// The status of `GET /`, or why there was no answer.
     pub sites: BTreeMap<Site, Result<u16, String>>,
     pub processes: Vec<Process>,
+    pub running_guests: Vec<Guest>,
+    /// The recorded guests that have no definition.
+    pub undefined_guests: Vec<Guest>,
     /// Whether the machine has rebooted since the record was taken.
     pub has_rebooted: bool,
     /// The tables that drop incoming packets, and the rules for NAT.

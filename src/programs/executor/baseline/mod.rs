@@ -4,6 +4,7 @@
 pub(crate) mod containers;
 mod files;
 pub mod firewall;
+pub(crate) mod guests;
 mod helper_unit;
 mod settings;
 mod sites;
@@ -15,7 +16,10 @@ use std::{
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob, packages::plan::PlanId};
 use lockkeeper_host::processes::list_processes;
-use lockkeeper_inspect::{loader, login_modules, sockets};
+use lockkeeper_inspect::{
+    guests::{is_defined, list_running_guests},
+    loader, login_modules, sockets,
+};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
@@ -106,9 +110,13 @@ pub(crate) async fn add_network_baseline_to_record(
             }
         }
     }
-    match programs::find(context, &required) {
-        Ok(found) => more.extend(found.into_iter().map(BaselineFact::Program)),
-        Err(error) => record.warnings.push(format_error_chain(&error)),
+    match list_processes() {
+        Ok(processes) => {
+            let found = programs::find_among(context, &required, &processes);
+            more.extend(found.into_iter().map(BaselineFact::Program));
+            more.extend(guests::find_facts(context, &record, &processes).await);
+        }
+        Err(error) => record.warnings.push(format!("cannot list the processes: {error}")),
     }
     let millis = started.elapsed().as_millis();
     now.config_tests = config_test::run_config_tests(context).await;
@@ -185,6 +193,7 @@ pub(crate) async fn check_network_baseline(
         _ => None,
     };
 
+    let start_errors = context.lock_restore_progress().tries.last_errors();
     for fact in facts {
         let status = comparison.judge_fact(fact);
         if now.has_rebooted
@@ -199,7 +208,10 @@ pub(crate) async fn check_network_baseline(
             BaselineFactStatus::Violated(_) if comparison.is_only_lost(fact) => {
                 report.lost.push(fact.clone());
             }
-            BaselineFactStatus::Violated(text) => {
+            BaselineFactStatus::Violated(mut text) => {
+                if let Some(error) = start_errors.get(&fact.name()) {
+                    text = format!("{text}: {error}");
+                }
                 let awaits_repair =
                     isolated_engine(fact).is_some_and(|engine| !state.repaired.contains(&engine));
                 let may_come_late = awaits_repair || comparison.may_come_late(fact);
@@ -237,6 +249,8 @@ pub(crate) async fn check_network_baseline(
     // One failed test may be due to the load of a boot.
     state.engines_to_repair = &failing & &state.failing_engines;
     state.failing_engines = failing;
+    state.stopped_guests =
+        report.violations.iter().filter_map(|one| one.fact.guest().cloned()).collect();
     state.lacks_firewall = report
         .violations
         .iter()
@@ -263,8 +277,8 @@ pub(crate) async fn find_failing_facts(
 }
 
 /// Repairs a flushed firewall, and the engines whose test container had no network in the last two polls, each only once.
-/// Also frees the ports of recorded services.
-pub(crate) async fn repair_networking(context: &ExecutorContext) {
+/// Also frees the ports of recorded services, and starts guests.
+pub(crate) async fn repair_baseline(context: &ExecutorContext) {
     let mut state = context.baseline_state.lock().await;
     for rival in std::mem::take(&mut state.port_rivals) {
         warn!(
@@ -282,6 +296,7 @@ pub(crate) async fn repair_networking(context: &ExecutorContext) {
             containers::repair_container_networking(context, engine).await;
         }
     }
+    guests::start(context, &std::mem::take(&mut state.stopped_guests)).await;
 }
 
 async fn test_user_engine(
@@ -310,6 +325,7 @@ async fn measure_baseline_facts(
                 fact,
                 BaselineFact::ContainerStart { .. }
                     | BaselineFact::Program(_)
+                    | BaselineFact::Guest(_)
                     | BaselineFact::LoginModules { .. }
                     | BaselineFact::Files { .. }
                     | BaselineFact::Firewall { .. }
@@ -324,9 +340,12 @@ async fn measure_baseline_facts(
     let boot =
         context.systemd.current_boot_id().await.map_err(|error| format_error_chain(&error))?;
     now.has_rebooted = boot.0 != record.boot_id;
-    if facts.iter().any(|fact| fact.program().is_some()) {
+    if facts.iter().any(|fact| fact.program().is_some() || fact.guest().is_some()) {
         now.processes =
             list_processes().map_err(|error| format!("cannot list the processes: {error}"))?;
+        now.running_guests = list_running_guests(&now.processes);
+        let guests = facts.iter().filter_map(|fact| fact.guest());
+        now.undefined_guests = guests.filter(|guest| !is_defined(guest)).cloned().collect();
     }
     if facts.iter().any(|fact| matches!(fact, BaselineFact::Firewall { .. })) {
         now.firewalls = firewall::measure(context).await?;

@@ -57,14 +57,7 @@ fn with_memory<T>(context: &ExecutorContext, work: impl FnOnce(&mut ProgramMemor
 }
 
 /// Returns the programs of logins, and of the services in `record`, which must have their main processes.
-pub(crate) fn find(
-    context: &ExecutorContext,
-    record: &WorkloadRecord,
-) -> Result<Vec<Program>, WorkloadError> {
-    Ok(find_among(context, record, &list_processes().map_err(WorkloadError::Processes)?))
-}
-
-fn find_among(
+pub(crate) fn find_among(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     processes: &[Process],
@@ -101,7 +94,7 @@ pub(crate) fn find_pids_in_logins(
     Ok(processes.iter().filter(is_program).map(|process| process.pid).collect())
 }
 
-/// Like [`find`], for the running `services`.
+/// Like [`find_among`], for the running `services`.
 pub(crate) async fn find_in_services(
     context: &ExecutorContext,
     services: &[String],

@@ -181,6 +181,7 @@ pub(crate) async fn verify_workloads_and_health_checks(
         // A workload that is still starting may be the reason why the others fail.
         let mut state = context.baseline_state.lock().await;
         state.engines_to_repair.clear();
+        state.stopped_guests.clear();
         state.lacks_firewall = false;
         state.streaks = FailureStreaks::default();
     }

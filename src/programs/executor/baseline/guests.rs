@@ -1,0 +1,87 @@
+//! Records the running virtual machines and system containers, and starts them again after a reboot.
+
+use std::{path::Path, time::Duration};
+
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
+use lockkeeper_host::clock;
+use lockkeeper_inspect::guests::list_running_guests;
+use lockkeeper_systemd::scripts::{ScriptSpec, run_script_in_unit};
+use lockkeeper_workloads::{
+    baseline::{
+        BaselineFact,
+        guest::{Guest, has_guest_orchestrator},
+    },
+    boot::WorkloadAfterReboot,
+    cluster::ClusterManagers,
+    process::Process,
+    record::WorkloadRecord,
+};
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::context::ExecutorContext;
+
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// The agent is waiting to check the machine's health. The other guests are started after that.
+const TIME_FOR_ALL_STARTS: Duration = Duration::from_secs(20);
+
+pub(super) async fn find_facts(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    processes: &[Process],
+) -> Vec<BaselineFact> {
+    let mut guests = list_running_guests(processes);
+    guests.retain(|guest| !matches_any_glob(&context.ignore, &guest.name));
+    // A second copy of a guest would destroy its disk.
+    if !guests.is_empty()
+        && (has_guest_orchestrator(record)
+            || context.cluster_managers().await != ClusterManagers::default())
+    {
+        for guest in &mut guests {
+            guest.after_reboot = WorkloadAfterReboot::LeftDown;
+        }
+    }
+    guests.into_iter().map(BaselineFact::Guest).collect()
+}
+
+/// A guest that has stopped before the reboot may have been migrated. It is only reported if it stays away.
+pub(crate) fn give_up_stopped(record: &mut WorkloadRecord, processes: &[Process]) {
+    let running = list_running_guests(processes);
+    record.baseline.retain_mut(|fact| match fact {
+        BaselineFact::Guest(guest) if !guest.is_among(&running) => {
+            guest.has_stopped = true;
+            guest.after_reboot != WorkloadAfterReboot::Lost
+        }
+        _ => true,
+    });
+}
+
+/// Starts those of `guests` whose next attempt is due.
+pub(super) async fn start(context: &ExecutorContext, guests: &[Guest]) {
+    let began = Instant::now();
+    for guest in guests.iter().take_while(|_| began.elapsed() < TIME_FOR_ALL_STARTS) {
+        let (name, (program, arguments)) = (guest.to_string(), guest.start_command());
+        if !context.lock_restore_progress().tries.is_due(&name, clock::monotonic_now()) {
+            continue;
+        }
+        info!("starting {name}");
+        let spec = ScriptSpec {
+            unit: "lockkeeper-start-guest.service",
+            description: "lockkeeper: start a guest",
+            program: Path::new(program),
+            arguments: &arguments,
+            environment: &[],
+            input: &[],
+            limit: START_TIMEOUT,
+        };
+        let error = match run_script_in_unit(context.systemd.bus(), &spec).await {
+            Ok(ended) => ended.failure().map(|failure| format!("{program} {failure}")),
+            Err(error) => Some(format_error_chain(&error)),
+        };
+        context.lock_restore_progress().tries.record_attempt(
+            &name,
+            error.as_deref(),
+            clock::monotonic_now(),
+        );
+    }
+}

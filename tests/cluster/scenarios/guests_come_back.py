@@ -1,0 +1,107 @@
+"""On a host with Debian's libvirt, QEMU, LXC and Incus, the guests that ran before a reboot run after it, with or without autostart.
+A QEMU that starts no guest is rolled back. A guest that may run elsewhere is never started.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from lab.fleet import Lab
+from lab.real_packages import RealPackages, with_fault
+from lab.single import SingleServer
+
+# Without a disk, a guest idles in its firmware.
+DOMAIN = """<domain type='qemu'><name>{}</name><memory unit='MiB'>32</memory><os><type arch='x86_64' machine='pc'>hvm</type></os>
+<devices><memballoon model='none'/></devices></domain>"""
+CONTAINER = """lxc.include = /usr/share/lxc/config/common.conf
+lxc.rootfs.path = dir:/root/image/rootfs
+lxc.net.0.type = empty
+lxc.signal.halt = SIGUSR2
+lxc.apparmor.profile = unconfined
+"""
+SETUP = """
+virsh define /root/auto.xml; virsh autostart auto; virsh start auto
+virsh define /root/manual.xml; virsh start manual
+cd /root/image; mkdir -p rootfs/bin rootfs/sbin rootfs/proc rootfs/sys rootfs/dev
+cp /bin/busybox rootfs/bin; ln -s ../bin/busybox rootfs/sbin/init
+lxc-start box
+tar -czf /root/image.tgz metadata.yaml rootfs
+incus admin init --minimal; incus image import -q /root/image.tgz --alias small; incus profile device remove default eth0
+incus launch -q small shop -c security.privileged=true -c raw.lxc=lxc.signal.halt=SIGUSR2 -c boot.autostart=false < /dev/null
+"""
+ALL = {"auto", "manual", "box", "shop"}
+
+
+class Host(SingleServer):
+    def __init__(self, lab: Lab) -> None:
+        self.packages = RealPackages("guests", lab.say)
+        lab.repo.pose_as_debian("trixie")
+        super().__init__(lab, node := lab.node("host", "guests"))
+        for name in ("auto", "manual", "passing"):
+            node.write(f"/root/{name}.xml", DOMAIN.format(name))
+        node.write("/etc/libvirt/qemu.conf", 'security_driver = "none"\nremember_owner = 0\nmax_core = 0\n')
+        node.write("/etc/default/libvirt-guests", "SHUTDOWN_TIMEOUT=1\nPARALLEL_SHUTDOWN=4\n")
+        node.write("/var/lib/lxc/box/config", CONTAINER)
+        node.write("/root/image/rootfs/etc/inittab", "::respawn:/bin/busybox sleep 1000\n")
+        node.write("/root/image/metadata.yaml", "architecture: x86_64\ncreation_date: 1700000000\n")
+        node.start()
+        node.wait_up(120)
+        node.run("sh", "-ec", SETUP, timeout=180)
+        self.init()
+        node.write("/etc/lockkeeper/conf.d/60-guests.toml", 'verify = { grace = "30s", timeout = "40s" }\n')
+        node.run("systemctl", "reload", "lockkeeperd")
+
+    def running(self) -> set[str]:
+        """The guests, as their managers list them."""
+        return set(self.node.run("sh", "-ec", "virsh list --name; lxc-ls --running; incus list -c n -f csv status=running").stdout.split())
+
+
+def scenario(lab: Lab) -> None:
+    Host(lab).run(guests_are_started_again, broken_emulator_is_rolled_back, migrated_guest_is_not_started, guests_of_a_cloud_are_left_down)
+
+
+def guests_are_started_again(host: Host) -> None:
+    host.node.run("virsh", "create", "/root/passing.xml")
+    rows = json.loads(host.node.rebootctl("workloads", "--json").stdout)["workloads"]
+    assert {row["name"]: row["comes"] for row in rows if row["name"].startswith("guest ")} == {
+        "guest auto (libvirt)": "by-itself",
+        "guest manual (libvirt)": "started",
+        "guest passing (libvirt)": "lost",
+        "guest box (lxc)": "started",
+        "guest shop (incus)": "by-itself",
+    }, rows
+    host.add_kernel()
+    host.update(timeout=240)
+    assert host.running() == ALL, host.running()
+    host.await_incident("guest passing")
+
+
+def broken_emulator_is_rolled_back(host: Host) -> None:
+    debs = host.packages.raised([host.packages.installed[name] for name in host.packages.with_siblings(["qemu-system-x86"])], 1)
+    fault = 'case "$*" in *guest=*) echo "assertion failed" >&2; exit 1; esac'
+    files: dict[str, Path] = {name: deb.file for name, deb in debs.items()}
+    files["qemu-system-x86"] = with_fault(debs["qemu-system-x86"], "/usr/bin/qemu-system-x86_64", fault, host.lab.dir)
+    for file in files.values():
+        host.lab.repo.add(file)
+    assert "(libvirt) no longer runs: /usr/bin/virsh failed" in (reason := host.update("rolled-back", 480)), reason
+    assert host.running() == ALL, host.running()
+
+
+def migrated_guest_is_not_started(host: Host) -> None:
+    hook = "/etc/lockkeeper/hooks.d/pre-reboot/10-migrate"
+    host.node.write(hook, "#!/bin/sh\nvirsh destroy manual || true\n", 0o755)
+    host.add_kernel()
+    host.update(timeout=240)
+    host.node.run("rm", hook)
+    assert host.running() == ALL - {"manual"}, host.running()
+    host.await_incident("guest manual")
+
+
+def guests_of_a_cloud_are_left_down(host: Host) -> None:
+    host.node.write("/etc/systemd/system/nova-compute.service", "[Service]\nExecStart=/bin/sleep infinity\n")
+    host.node.script("systemctl start nova-compute")
+    host.add_kernel()
+    host.update(timeout=240)
+    assert host.running() == {"auto"}, host.running()
+    host.assert_no_alarm()
