@@ -15,7 +15,7 @@ from lab import names, repo
 from lab.failures import status_text
 from lab.fleet import Lab
 from lab.net import HOST
-from lab.real_packages import Deb, RealPackages, rebuilt, with_other_library
+from lab.real_packages import Deb, RealPackages, rebuilt, with_fault, with_other_library
 from lab.single import SingleServer
 from lab.wait import until
 
@@ -93,6 +93,7 @@ def scenario(lab: Lab) -> None:
             broken_resolver_is_rolled_back,
             reverted_update_is_reported,
             bypassed_quarantine_is_reported,
+            drained_service_is_checked,
             backup_keeps_its_service_stopped,
             command_through_sudo_is_awaited,
             run_of_puppet_is_awaited,
@@ -204,6 +205,21 @@ def bypassed_quarantine_is_reported(server: Server) -> None:
     server.install("postfix")
     node.look()
     assert "apt-cache policy" not in status_text(node), status_text(node)
+
+
+def drained_service_is_checked(server: Server) -> None:
+    """No package's script starts this worker."""
+    node, hooks = server.node, {"pre-apply": "stop", "in-service": "start"}
+    node.write("/etc/systemd/system/worker.service", WEB.format(after="").replace("-p 80", "-p 8081"))
+    node.script("systemctl enable -q --now worker")
+    for point, verb in hooks.items():
+        node.write(f"/etc/lockkeeper/hooks.d/{point}/10-worker", f"#!/bin/sh\nsystemctl {verb} worker || true\n", 0o755)
+    try:
+        server.add_raised("busybox-static", lambda deb: with_fault(deb, "/bin/busybox", "exit 1", server.lab.dir))
+        assert "worker.service" in (reason := server.update("rolled-back")), reason
+        assert node.processes("worker.service"), server.processes()
+    finally:
+        node.script("rm /etc/lockkeeper/hooks.d/*/10-worker; systemctl disable -q --now worker")
 
 
 def assert_is_awaited(server: Server, name: str, invariant: Callable[[], object]) -> None:

@@ -9,6 +9,7 @@ pub(super) mod boot_complete;
 mod check;
 pub(crate) mod checks;
 pub(crate) mod config_test;
+pub(crate) mod drained;
 mod expected_stops;
 pub(super) mod failed_units;
 pub(super) mod foreign_checks;

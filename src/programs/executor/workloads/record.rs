@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use super::users::StepAfterRecordRefresh;
-use super::{checks, losses, programs, record_file, stopped_since_record, users};
+use super::{checks, drained, losses, programs, record_file, stopped_since_record, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     context::{ExecutorContext, RestoreProgress},
@@ -35,8 +35,9 @@ const RECORD_REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Durably replaces the workload record with the current state. Writes nothing if the system's
 /// workloads cannot all be inspected.
 pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    let record =
-        users::record_all_users_workloads(context, build_record_for_cycle(context).await?).await?;
+    let mut record = build_record_for_cycle(context).await?;
+    drained::add_to_record(context, &mut record).await?;
+    let record = users::record_all_users_workloads(context, record).await?;
     for machine in context.systemd.manually_started_guests().await? {
         warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }

@@ -18,7 +18,11 @@ use lockkeeper_workloads::container_images::journal::StartedUpdate;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::{context::ExecutorContext, error::WorkloadError, workloads::record};
+use crate::{
+    context::ExecutorContext,
+    error::WorkloadError,
+    workloads::{drained, record},
+};
 
 mod document;
 mod restart;
@@ -55,6 +59,16 @@ pub async fn run_hooks(
             runner.run_all(&cycle).await
         }
         HookPoint::PreApply => {
+            // If the drain is repeated, its hooks have already stopped services.
+            if !state.drained {
+                // If the workloads cannot be listed, the `Record` method reports that.
+                let before = if runner.find_hooks().is_empty() {
+                    None
+                } else {
+                    record::build_current_workload_record(context).await.ok()
+                };
+                drained::store(context, before.as_ref())?;
+            }
             HookState::drain_started().write(&context.hooks_file)?;
             // The last cycle may have used it up.
             state_file::reserve_emergency_disk_space(context.layout.state_dir());
@@ -89,6 +103,7 @@ pub async fn run_hooks(
             let report = runner.run_all(&cycle).await?;
             if report == HooksReport::Done {
                 HookState::default().write(&context.hooks_file)?;
+                drained::store(context, None)?;
             }
             Ok(report)
         }
@@ -144,11 +159,14 @@ struct HookRunner<'a> {
 }
 
 impl HookRunner<'_> {
+    fn find_hooks(&self) -> Vec<ScriptEntry> {
+        let dir = format!("hooks.d/{}", self.point.name());
+        scripts::find_scripts(&self.context.config_root, &scripts::script_search_dirs(&dir))
+    }
+
     /// Runs the point's hooks in file name order.
     async fn run_all(&self, cycle: &HookCycleInfo) -> Result<HooksReport, WorkloadError> {
-        let dir = format!("hooks.d/{}", self.point.name());
-        let hooks =
-            scripts::find_scripts(&self.context.config_root, &scripts::script_search_dirs(&dir));
+        let hooks = self.find_hooks();
         if hooks.is_empty() {
             return Ok(HooksReport::Done);
         }
