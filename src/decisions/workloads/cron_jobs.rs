@@ -1,9 +1,9 @@
-//! Finds the running jobs of cron, anacron, at and configuration management, which an update waits for like those of timers.
+//! Finds the running jobs of cron, anacron, at, CI runners and configuration management, which an update waits for like those of timers.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::digest::encode_hex;
+use lockkeeper_core::{digest::encode_hex, glob::matches_glob};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -35,6 +35,27 @@ pub fn find_locked_run(processes: &[Process], tool: &str, pid: &str) -> Option<R
     let is_run = first.command.join(" ").contains(&tool.to_lowercase())
         && !process_tree(first, processes).iter().any(|process| process.is_rebootctl());
     is_run.then(|| RunningJob { name: format!("a run of {tool}"), started: first.started })
+}
+
+/// The units of CI runners, and a word in the command of the process that runs a job.
+const RUNNERS: [(&str, &str); 4] = [
+    ("actions.runner.*", "Runner.Worker"),
+    ("vsts.agent.*", "Agent.Worker"),
+    ("buildkite-agent*", "bootstrap"),
+    ("gitlab-runner.service", "su"),
+];
+
+/// Returns the jobs of CI runners, which a stop of the runner would cancel. Each comes with its process.
+pub fn find_runner_jobs(processes: &[Process]) -> impl Iterator<Item = (&Process, RunningJob)> {
+    processes.iter().filter_map(|process| {
+        let unit = process.unit.as_deref()?;
+        let (_, word) = RUNNERS.iter().find(|(glob, _)| matches_glob(glob, unit))?;
+        let is_job = process.command.iter().take(2).any(|own| own.rsplit('/').next() == Some(word))
+            && !process_tree(process, processes).iter().any(|process| process.is_rebootctl());
+        is_job.then(|| {
+            (process, RunningJob { name: format!("a job of {unit}"), started: process.started })
+        })
+    })
 }
 
 /// When each job was seen to start, by a digest of its user and its command line, which may hold secrets.
@@ -104,6 +125,22 @@ pub fn find_cron_jobs<'a>(
 mod tests {
     use super::*;
     use crate::testing::{processes_from_table, timestamp_at_second};
+
+    #[test]
+    fn only_a_busy_runner_has_a_job() {
+        let processes = crate::testing::processes_from_table(
+            "10 1 10 5 - ci actions.runner.a.service /Runner.Listener
+             11 10 10 6 - ci actions.runner.a.service /Runner.Worker /Runner.Worker spawnclient
+             20 1 20 5 - ci actions.runner.b.service /Runner.Listener
+             30 1 30 5 - root gitlab-runner.service /usr/bin/gitlab-runner
+             31 30 31 6 - root gitlab-runner.service /bin/su su -s /bin/bash gitlab-runner
+             40 1 40 5 - anna session-1.scope /tmp/Runner.Worker",
+        );
+        assert_eq!(
+            Vec::from_iter(find_runner_jobs(&processes).map(|(first, _)| first.pid)),
+            [11, 31]
+        );
+    }
 
     #[test]
     fn a_lock_file_counts_only_for_a_run_of_root_that_does_not_wait_for_the_cycle() {

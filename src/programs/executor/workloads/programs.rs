@@ -143,6 +143,7 @@ pub(super) fn find_cron_jobs(context: &ExecutorContext) -> Result<Vec<RunningJob
     });
     Ok(with_memory(context, |memory| {
         let mut jobs = cron_jobs::find_cron_jobs(&processes, &mut memory.job_starts, now);
+        jobs.extend(cron_jobs::find_runner_jobs(&processes));
         jobs.retain(|(first, _)| {
             first.unit.as_ref().is_none_or(|unit| !matches_any_glob(&context.ignore, unit))
         });
