@@ -114,13 +114,26 @@ impl Evidence<'_, '_> {
             (!machines.is_empty()).then_some(machines)
         };
         let machines = earlier.iter().rev().find_map(of_channel).unwrap_or_default();
+        let paused: Vec<&Version> = pending
+            .iter()
+            .filter(|offer| matches!(offer.rollout, Rollout::Share(share) if share < 1.0))
+            .map(|offer| &offer.version)
+            .collect();
         let mut causes: Vec<(Vec<String>, Wait)> = Vec::new();
         let mut step = Step::default();
         for offer in pending.into_iter().rev() {
             let judged = match self.blame.on_trial.get(&offer.version) {
                 Some(why) => Err(wait(why.clone())),
-                None if matches!(offer.rollout, Rollout::Share(share) if share < 1.0) => {
+                None if paused.contains(&&offer.version) => {
                     Err(wait(format!("its rollout in {} is paused", from.channel)))
+                }
+                None if let Some(held) =
+                    paused.iter().find(|held| self.has_news_of(&offer.version, held)) =>
+                {
+                    Err(problem(format!(
+                        "it has the updates of {held}, whose rollout in {} is paused; resume or recall that",
+                        from.channel
+                    )))
                 }
                 None if machines.is_empty() => Err(problem(format!(
                     "no machine of the fleet follows {}; add one, or use `rebootctl channel promote`",
@@ -144,6 +157,18 @@ impl Evidence<'_, '_> {
             Wait { text: format!("{} waits for {releases}: {}", to.channel, cause.text), ..cause }
         }));
         step
+    }
+
+    /// Returns whether `release` has a version that the `earlier` one was the first to bring.
+    fn has_news_of(&self, release: &Version, earlier: &Version) -> bool {
+        let releases = &self.catalog.releases;
+        let (Some(own), Some(theirs)) = (releases.get(release), releases.get(earlier)) else {
+            return false;
+        };
+        let before = releases.range(..earlier).next_back().map(|(_, sets)| sets);
+        let news = additions(theirs, before);
+        let mut entries = own.values().flatten();
+        entries.any(|own| news.iter().any(|new| (new.name, new.version) == (own.name, own.version)))
     }
 
     /// Returns the evidence that `machines` give for `release`, or what it lacks.

@@ -510,6 +510,21 @@ fn the_recall_of_the_first_release_leaves_out_what_the_other_machines_lack() {
 }
 
 #[test]
+fn a_later_release_does_not_carry_the_versions_of_a_paused_one_on() {
+    let mut world = World::new();
+    world.offer("a=2");
+    world.pass(2);
+    world.listings[0].pause_rollout(&Version::new(2027, 1, 1), world.now).unwrap();
+    world.offer("b=2!");
+    world.pass(100);
+    assert_eq!(world.updated(1), "");
+    world.assert_says("it has the updates of 2027.1.1");
+    world.offer("a=3");
+    world.pass(100);
+    assert_eq!(world.updated(1), "a=3 b=2");
+}
+
+#[test]
 fn a_barrier_is_promoted_before_later_releases_and_a_paused_release_is_not() {
     let mut world = World::new();
     world.offer("a=2");
