@@ -103,7 +103,7 @@ SMALL_SERVER = f"{MINIMAL} busybox-static cron dovecot-imapd iptables nftables o
 SMALL_SERVER += " samba samba-vfs-modules"
 GUESTS = f"{MINIMAL} busybox-static incus-base incus-client libvirt-clients libvirt-daemon-system lxc polkitd qemu-system-x86 uidmap"
 # The services that have a configuration test and are in no other base.
-DAEMONS = f"{MINIMAL} bind9 dovecot-imapd fail2ban mariadb-server nftables php-fpm postfix python3-systemd samba unbound"
+DAEMONS = f"{MINIMAL} bind9 dovecot-imapd fail2ban mariadb-server nftables php-fpm postfix python3-systemd samba sssd-proxy unbound"
 CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))
 # These are built without the archives for updates and security, so that Debian has real updates for them.
 OUTDATED = {

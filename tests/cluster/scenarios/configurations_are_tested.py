@@ -1,5 +1,5 @@
-"""With the real Postfix, Dovecot, PHP-FPM, Unbound, BIND, Samba, MariaDB, fail2ban and nftables of Debian 12 and 13, each shipped
-configuration test passes and changes no file. After each mistake, it fails exactly if a restart of the service fails.
+"""With the real Postfix, Dovecot, PHP-FPM, Unbound, BIND, Samba, MariaDB, fail2ban, nftables and sssd of Debian 12 and 13, each
+shipped configuration test passes and changes no file. After each mistake, it fails exactly if a restart of the service fails.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from lab.wait import until
 
 TESTS = "/usr/lib/lockkeeper/config-tests.d"
 SAVE = "tar -C / -cf /var/tmp/saved.tar etc var/lib/unbound"
+SSSD = "[sssd]\ndomains = own\n[domain/own]\nid_provider = proxy\nproxy_lib_name = files\nauth_provider = none\n"
 RESTORE = "tar -C / -xf /var/tmp/saved.tar"
 
 
@@ -37,6 +38,7 @@ def scenario(lab: Lab) -> None:
         node.write("/etc/lockkeeper/conf.d/50-lab.toml", 'check = { first = "1h", interval = "1h" }\n')
         node.write("/etc/fail2ban/jail.d/local.conf", "[sshd]\nbackend = systemd\n")
         node.write("/etc/mysql/conf.d/local.cnf", "[mysqld]\n")
+        node.write("/etc/sssd/sssd.conf", SSSD, 0o600)
         node.wants("sysinit.target", "nftables.service")
         node.start()
         node.wait_up(120)
@@ -49,7 +51,7 @@ def scenario(lab: Lab) -> None:
             finally:
                 node.script(RESTORE)
 
-    run_cases(lab, [postfix, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables], run)
+    run_cases(lab, [postfix, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run)
 
 
 def postfix(node: Node) -> Daemon:
@@ -129,6 +131,10 @@ def fail2ban(_: Node) -> Daemon:
 
 def nftables(_: Node) -> Daemon:
     return Daemon("nftables.service", {"echo 'no such statement' >> /etc/nftables.conf": "no such statement"})
+
+
+def sssd(_: Node) -> Daemon:
+    return Daemon("sssd.service", {"chmod 644 /etc/sssd/sssd.conf": "chmod 600"})
 
 
 def check(lab: Lab, node: Node, daemon: Daemon) -> None:
