@@ -94,6 +94,9 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
         [projects::APPROVE_SUBCOMMAND, directory, ref digest @ ..] if digest.len() < 2 => {
             runtime.block_on(approve_projects(directory, digest.first().copied()))
         }
+        [service_data::SAMPLE_DATA_SUBCOMMAND, plan, unit] => {
+            Ok(service_data::sample_after_stop(&system_path_layout(), &PlanId::parse(plan)?, unit)?)
+        }
         [projects::READER_SUBCOMMAND] => Ok(projects::read_files()?),
         [verb, plan] if verb == TransactionDirection::Apply.executor_subcommand() => {
             runtime.block_on(run_package_transaction(plan, TransactionDirection::Apply))

@@ -58,7 +58,13 @@ class Host(SingleServer):
 
 
 def scenario(lab: Lab) -> None:
-    Host(lab).run(guests_are_started_again, broken_emulator_is_rolled_back, migrated_guest_is_not_started, guests_of_a_cloud_are_left_down)
+    Host(lab).run(
+        guests_are_started_again,
+        broken_emulator_is_rolled_back,
+        incus_survives_its_rollback,
+        migrated_guest_is_not_started,
+        guests_of_a_cloud_are_left_down,
+    )
 
 
 def guests_are_started_again(host: Host) -> None:
@@ -85,6 +91,17 @@ def broken_emulator_is_rolled_back(host: Host) -> None:
     for file in files.values():
         host.lab.repo.add(file)
     assert "(libvirt) no longer runs: /usr/bin/virsh failed" in (reason := host.update("rolled-back", 480)), reason
+    assert host.running() == ALL, host.running()
+
+
+def incus_survives_its_rollback(host: Host) -> None:
+    """Its database renames and deletes its largest files whenever it stops."""
+    for deb in host.packages.updates_of(["incus-base"]).values():
+        host.lab.repo.add(deb.file)
+    host.update(timeout=300)
+    last = host.node.state()["last"]
+    host.node.rebootctl("rollback", "--now", "--yes")
+    host.await_end(last, "rolled-back", 300)
     assert host.running() == ALL, host.running()
 
 

@@ -20,7 +20,7 @@ const MAX_SAMPLED_ENTRIES: usize = 2000;
 const PLACES_FOR_OLD_DATA: [&str; 3] = ["var/backups", "var/tmp", "tmp"];
 
 /// A sample of the files in a directory.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct DataDirectory {
     /// The path on the managed system, which may be a symbolic link.
     pub path: String,
@@ -35,7 +35,7 @@ pub(super) struct DataDirectory {
     neighbours: BTreeSet<PathBuf>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Entry {
     path: PathBuf,
     inode: u64,
@@ -110,6 +110,19 @@ impl DataDirectory {
             neighbours: list_neighbours(root, path, &location).collect(),
             location,
         })
+    }
+
+    /// Takes over changes [in place](Displacement::is_in_place), which a service that has just stopped has made.
+    pub fn accept_changes_in_place(&mut self, root: &Path) {
+        if self.find_displacement(root).is_some_and(|found| found.is_in_place) {
+            let mut now = list_tree(&under(root, &self.path));
+            now.retain(|entry| {
+                entry.bytes.is_none()
+                    || entry.born >= Some(self.taken)
+                    || self.entries.iter().any(|old| old.is_same_inode(entry))
+            });
+            self.entries = now;
+        }
     }
 
     /// Returns the directory, or a part of it, that has lost nine tenths of its data. A service
@@ -295,6 +308,14 @@ mod tests {
                 is_in_place: script.contains("db/main/log") || script == "rm db/main/*",
             });
             assert_eq!(sample.find_displacement(root.path()), expected, "{script}");
+            let mut stopped = sample.clone();
+            stopped.accept_changes_in_place(root.path());
+            let lasting = expected.as_ref().filter(|found| !found.is_in_place);
+            assert_eq!(
+                stopped.find_displacement(root.path()).as_ref(),
+                lasting,
+                "{script}, by the service"
+            );
             sample.ended = Some(now());
             assert_eq!(sample.find_displacement(root.path()), expected, "{script}");
             run(&format!("sleep 0.02; rm -rf db; {start}")).await;

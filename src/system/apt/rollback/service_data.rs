@@ -31,6 +31,8 @@ use crate::{
 /// code with which it says that the service's data has been displaced.
 pub const CHECK_DATA_SUBCOMMAND: &str = "check-data";
 pub const DATA_DISPLACED_EXIT_CODE: u8 = 75;
+/// The subcommand that such a service runs after it has stopped.
+pub const SAMPLE_DATA_SUBCOMMAND: &str = "sample-data";
 
 const SCHEMA: u32 = 1;
 /// The directories in `/var/lib` that package tools regenerate, or that hold other programs' data.
@@ -105,6 +107,29 @@ pub fn check_before_start(layout: &SystemPathLayout, id: &PlanId, unit: &str) ->
     sentences
 }
 
+/// A service may rename and delete most of its files when it stops, as one with a Raft log does. That must not be
+/// taken for the work of a package's script.
+pub fn sample_after_stop(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    unit: &str,
+) -> Result<(), AptError> {
+    let mut data = ServiceData::load(layout, id);
+    let own = data
+        .directories
+        .iter_mut()
+        .filter(|(own, units)| own.ended.is_none() && units.contains(unit));
+    let mut is_watched = false;
+    for (directory, _) in own {
+        directory.accept_changes_in_place(layout.root());
+        is_watched = true;
+    }
+    if is_watched {
+        state_file::write_state_file(&record_path(layout, id), &data)?;
+    }
+    Ok(())
+}
+
 impl ServiceData {
     /// Samples the data directories, unless an earlier attempt has displaced one, and has their
     /// services check them before each start.
@@ -136,6 +161,11 @@ impl ServiceData {
         layout: &SystemPathLayout,
         ready: &PreparedRollback,
     ) -> Vec<String> {
+        // Services that have stopped have updated the stored sample.
+        let stored = Self::load(layout, &ready.plan.id);
+        if stored.directories.len() == self.directories.len() {
+            self.directories = stored.directories;
+        }
         let (sentences, units): (Vec<String>, Vec<_>) =
             self.displaced(layout, &ready.plan.id).into_iter().unzip();
         let affected: BTreeSet<String> = units.into_iter().flatten().collect();
@@ -249,9 +279,11 @@ fn guard<'a>(
     let program = command::own_executable().map_err(AptError::io("find", "/proc/self/exe"))?;
     for unit in units.filter(|_| has_systemd(layout)) {
         let check = format!("{} {CHECK_DATA_SUBCOMMAND} {id} {unit}", program.display());
+        let sample = format!("{} {SAMPLE_DATA_SUBCOMMAND} {id} {unit}", program.display());
         let text = format!(
             "# The service does not start while a rollback has displaced its data.\n\
-                 [Service]\nExecCondition=+/bin/sh -c '{check}; test $$? != {DATA_DISPLACED_EXIT_CODE}'\n"
+                 [Service]\nExecCondition=+/bin/sh -c '{check}; test $$? != {DATA_DISPLACED_EXIT_CODE}'\n\
+                 ExecStopPost=-+/bin/sh -c 'test $$SERVICE_RESULT = exec-condition || {sample}'\n"
         );
         let path = drop_in_path(layout, place, unit);
         let written =
