@@ -7,6 +7,7 @@ use lockkeeper_core::{digest::encode_hex, glob::matches_glob};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
+    baseline::guest::Guest,
     process::{Process, process_tree},
     running_jobs::RunningJob,
     unit::MAX_WAIT_FOR_JOB,
@@ -55,6 +56,17 @@ pub fn find_runner_jobs(processes: &[Process]) -> impl Iterator<Item = (&Process
         is_job.then(|| {
             (process, RunningJob { name: format!("a job of {unit}"), started: process.started })
         })
+    })
+}
+
+/// Returns the runs of dpkg in system containers, which a reboot would leave half installed.
+pub fn find_installations_in_guests(
+    processes: &[Process],
+) -> impl Iterator<Item = (&Process, RunningJob)> {
+    processes.iter().filter_map(|monitor| {
+        let guest = Guest::monitored_by(monitor)?;
+        let dpkg = process_tree(monitor, processes).into_iter().find(|one| one.name == "dpkg")?;
+        Some((dpkg, RunningJob { name: format!("dpkg in {guest}"), started: dpkg.started }))
     })
 }
 

@@ -62,6 +62,7 @@ def scenario(lab: Lab) -> None:
         guests_are_started_again,
         broken_emulator_is_rolled_back,
         incus_survives_its_rollback,
+        installation_in_a_guest_is_awaited,
         migrated_guest_is_not_started,
         guests_of_a_cloud_are_left_down,
     )
@@ -103,6 +104,20 @@ def incus_survives_its_rollback(host: Host) -> None:
     host.node.rebootctl("rollback", "--now", "--yes")
     host.await_end(last, "rolled-back", 300)
     assert host.running() == ALL, host.running()
+
+
+def installation_in_a_guest_is_awaited(host: Host) -> None:
+    """A script stands in for dpkg."""
+    node, boots, root = host.node, host.node.boots, "/root/image/rootfs"
+    node.write(f"{root}/bin/dpkg", "#!/bin/busybox sh\nwhile [ -e /bin/dpkg ]; do /bin/busybox sleep 1; done\n", 0o755)
+    node.script(f"echo ::once:/bin/dpkg >> {root}/etc/inittab; lxc-stop --kill box; lxc-start box")
+    host.add_kernel()
+    last = host.offer()
+    try:
+        host.await_wait_for_job("dpkg in guest box", lambda: node.boots == boots)
+    finally:
+        node.run("rm", f"{root}/bin/dpkg")
+    host.await_end(last, timeout=240)
 
 
 def migrated_guest_is_not_started(host: Host) -> None:

@@ -144,11 +144,13 @@ pub(super) fn find_cron_jobs(context: &ExecutorContext) -> Result<Vec<RunningJob
     Ok(with_memory(context, |memory| {
         let mut jobs = cron_jobs::find_cron_jobs(&processes, &mut memory.job_starts, now);
         jobs.extend(cron_jobs::find_runner_jobs(&processes));
+        jobs.extend(cron_jobs::find_installations_in_guests(&processes));
         jobs.retain(|(first, _)| {
             first.unit.as_ref().is_none_or(|unit| !matches_any_glob(&context.ignore, unit))
         });
         jobs.retain(|(first, _)| {
-            first.is_root
+            // The root of a container has no executable on this machine.
+            (first.is_root && !first.executable.is_empty())
                 || now.duration_since(*memory.delayed_since.get_or_insert(now)) < MAX_DELAY_BY_USERS
         });
         jobs.into_iter().map(|(_, job)| job).chain(runs).collect()
