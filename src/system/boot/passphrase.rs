@@ -13,11 +13,20 @@ pub fn find_volume_with_passphrase(layout: &SystemPathLayout) -> Option<String> 
     let read = |path| fs::read_to_string(layout.path_under_root(path)).unwrap_or_default();
     // The initrd of initramfs-tools cannot use a TPM, and asks instead.
     let tpm_option = layout.path_under_root("usr/bin/dracut").exists().then_some("tpm2-device");
-    find_in_crypttab(&read("etc/crypttab"), tpm_option)
+    // The executor's sandbox has no /dev/mapper.
+    let devices = fs::read_dir(layout.path_under_root("sys/block")).into_iter().flatten().flatten();
+    let open: Vec<_> =
+        devices.filter_map(|one| fs::read_to_string(one.path().join("dm/name")).ok()).collect();
+    let is_open = |name: &str| open.iter().any(|own| own.trim_end() == name);
+    find_in_crypttab(&read("etc/crypttab"), tpm_option, is_open)
         .or_else(|| find_in_cmdline(&read("proc/cmdline")))
 }
 
-fn find_in_crypttab(table: &str, tpm_option: Option<&str>) -> Option<String> {
+fn find_in_crypttab(
+    table: &str,
+    tpm_option: Option<&str>,
+    is_open: impl Fn(&str) -> bool,
+) -> Option<String> {
     table.lines().find_map(|line| {
         let mut fields = line.split_whitespace();
         let name = fields.next().filter(|name| !name.starts_with('#'))?;
@@ -25,7 +34,9 @@ fn find_in_crypttab(table: &str, tpm_option: Option<&str>) -> Option<String> {
         let options = fields.next().unwrap_or_default().split(',');
         let has_option =
             |wanted| options.clone().any(|option| option.split('=').next() == Some(wanted));
-        let is_unattended = UNATTENDED_OPTIONS.into_iter().chain(tpm_option).any(has_option);
+        // The services on a volume that a person has opened stay down until it is opened again.
+        let is_unattended = tpm_option.is_some_and(has_option)
+            || (UNATTENDED_OPTIONS.into_iter().any(has_option) && !is_open(name));
         // A script such as `decrypt_keyctl` may ask, too.
         let may_ask = !has_key || has_option("keyscript");
         (may_ask && !is_unattended).then(|| name.to_owned())
@@ -44,13 +55,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_volume_without_a_key_that_the_boot_waits_for_counts() {
+    fn only_a_volume_without_a_key_that_is_open_or_that_the_boot_waits_for_counts() {
         let unattended = "# <name> <device> <key>\n\nswap /dev/a /dev/urandom swap\n\
                           data UUID=1 /etc/key luks\nusb UUID=2 none luks,noauto\n\
                           tpm UUID=3 - tpm2-device=auto\n";
-        let with_dracut = |table: &str| find_in_crypttab(table, Some("tpm2-device"));
+        let with_dracut = |table: &str| find_in_crypttab(table, Some("tpm2-device"), |_| false);
         assert_eq!(with_dracut(unattended), None);
-        assert_eq!(find_in_crypttab(unattended, None).as_deref(), Some("tpm"));
+        assert_eq!(find_in_crypttab(unattended, None, |_| false).as_deref(), Some("tpm"));
+        assert_eq!(
+            find_in_crypttab(unattended, Some("tpm2-device"), |_| true).as_deref(),
+            Some("usb")
+        );
         let script = "root UUID=4 disks luks,keyscript=decrypt_keyctl";
         for line in ["root UUID=4 none luks,discard", "root UUID=4 -", "root UUID=4", script] {
             assert_eq!(with_dracut(&format!("{unattended}{line}")).as_deref(), Some("root"));
