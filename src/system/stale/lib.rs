@@ -209,7 +209,11 @@ impl ProcessScanner {
         {
             let packages =
                 self.packages.get_or_insert_with(|| InstalledPackages::read(Path::new(DPKG_DIR)));
-            files.extend(packages.changed_modules(interpreter, &service, started));
+            files.extend(packages.changed_modules(
+                interpreter,
+                (&service, modules::is_own_service(&service)),
+                started,
+            ));
         }
         Ok(if files.is_empty() {
             ProcessFreshness::Current

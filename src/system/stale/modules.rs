@@ -1,4 +1,4 @@
-//! Detects packaged Perl, Python and Ruby services whose modules have been updated. An interpreter keeps no module
+//! Detects Perl, Python and Ruby services whose modules have been updated. An interpreter keeps no module
 //! open, so dpkg's database has to tell: which packages have changed, and which others depend on them.
 
 use std::{
@@ -22,6 +22,23 @@ pub(super) struct InstalledPackages {
     lists: BTreeMap<String, (PathBuf, i64)>,
     /// For each package, those that depend on it or recommend it.
     users: BTreeMap<String, Vec<String>>,
+}
+
+/// Returns whether `service` runs an administrator's application, which names its modules in no package.
+pub(super) fn is_own_service(service: &str) -> bool {
+    let file = unit_file_name(service);
+    let is_own = |dir| {
+        fs::canonicalize(Path::new(dir).join(&file))
+            .is_ok_and(|file| !file.starts_with("/usr/lib") && !file.starts_with("/lib"))
+    };
+    service == "supervisor.service"
+        || ["/etc/systemd/system", "/usr/local/lib/systemd/system"].into_iter().any(is_own)
+}
+
+fn unit_file_name(service: &str) -> String {
+    service
+        .split_once('@')
+        .map_or_else(|| service.to_owned(), |(template, _)| format!("{template}@.service"))
 }
 
 impl InstalledPackages {
@@ -51,11 +68,12 @@ impl InstalledPackages {
     }
 
     /// Returns one file of each package of modules that has changed after the second `started`, and that the package
-    /// of `service` needs. `program` is the name of the service's interpreter.
+    /// of `service` needs. `program` is the name of the service's interpreter. An administrator's `own` service may
+    /// need any module.
     pub(super) fn changed_modules(
         &self,
         program: &str,
-        service: &str,
+        (service, own): (&str, bool),
         started: i64,
     ) -> Vec<String> {
         let Some((_, globs, ending)) =
@@ -64,9 +82,7 @@ impl InstalledPackages {
             return Vec::new();
         };
         let globs: Vec<String> = globs.split(' ').map(str::to_owned).collect();
-        let unit_file = service
-            .split_once('@')
-            .map_or_else(|| format!("/{service}"), |(template, _)| format!("/{template}@.service"));
+        let unit_file = format!("/{}", unit_file_name(service));
         // A service may also come from a script in /etc/init.d.
         let script = format!("/init.d/{}", service.trim_end_matches(".service"));
         let has_service = |package: &&str| {
@@ -76,6 +92,9 @@ impl InstalledPackages {
             .lists
             .iter()
             .filter(|(name, (_, at))| *at > started && matches_any_glob(&globs, name));
+        if own {
+            return changed.filter_map(|(name, _)| self.file_ending(name, ending)).collect();
+        }
         let changed: Vec<_> = changed.map(|(name, _)| (name, self.with_users(name))).collect();
         let affected: BTreeSet<&str> =
             changed.iter().flat_map(|(_, users)| users).copied().collect();
@@ -130,7 +149,15 @@ mod tests {
             ("python3.11", "spamd.service", 0, false),
         ] {
             let expected = Vec::from_iter(is_stale.then_some("/usr/share/perl5/Net/DNS.pm"));
-            assert_eq!(packages.changed_modules(program, service, started), expected, "{service}");
+            assert_eq!(
+                packages.changed_modules(program, (service, false), started),
+                expected,
+                "{service}"
+            );
         }
+        assert_eq!(
+            packages.changed_modules("perl", ("shop.service", true), 0),
+            ["/usr/share/perl5/Net/DNS.pm"]
+        );
     }
 }

@@ -84,6 +84,7 @@ def scenario(lab: Lab) -> None:
     with names.serving(lab.net):
         Server(lab).run(
             perl_module_reaches_its_service,
+            perl_module_reaches_an_own_application,
             library_reaches_a_chrooted_daemon,
             nftables_leaves_other_rules,
             unsaved_nat_is_missed_after_a_reboot,
@@ -106,6 +107,15 @@ def scenario(lab: Lab) -> None:
 
 def perl_module_reaches_its_service(server: Server) -> None:
     server.assert_is_restarted_for("postgrey.service", "libnet-server-perl")
+
+
+def perl_module_reaches_an_own_application(server: Server) -> None:
+    server.node.write("/etc/systemd/system/shop.service", "[Service]\nExecStart=/usr/bin/perl -MNet::Server -e sleep\n")
+    server.node.script("systemctl start shop")
+    try:
+        server.assert_is_restarted_for("shop.service", "libnet-server-perl")
+    finally:
+        server.node.script("systemctl stop shop")
 
 
 def library_reaches_a_chrooted_daemon(server: Server) -> None:
