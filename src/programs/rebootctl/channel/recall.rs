@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, fmt::Write as _, path::Path};
 use jiff::Timestamp;
 use lockkeeper_core::text::{abbreviated_list, counted, counted_with_verb};
 use lockkeeper_publish::ChannelPublisher;
-use lockkeeper_releases::listing::ChannelListing;
+use lockkeeper_releases::{
+    listing::{ChannelListing, ReleaseOffer},
+    rollout::Rollout,
+};
 use semver::Version;
 
 use super::{
@@ -42,8 +45,12 @@ pub(super) async fn recall_release(
     let mut versions = vec![args.release.clone()];
     versions.extend(find_heirs(dir, &publisher, args)?);
     let (mut text, verb) = (String::new(), if args.dry_run { "would be" } else { "is" });
+    let followers = Followers::read(&args.fleet, &publisher.listings_and_copies()?).await;
     for version in &versions {
         let mut listings = listings_with_release(&publisher, version, args.channel.as_deref())?;
+        if let Some(followers) = followers.as_ref().filter(|_| args.channel.is_none()) {
+            listings.extend(list_for_moved_machines(&publisher, followers, version)?);
+        }
         for listing in &mut listings {
             listing.recall_release(version, &args.reason, usable_in(listing), now)?;
             publisher.put_listing(listing)?;
@@ -59,7 +66,6 @@ pub(super) async fn recall_release(
         publisher.commit(now).await?;
     }
     print_text(&std::mem::take(&mut text))?;
-    let followers = Followers::read(&args.fleet, &publisher.listings_and_copies()?).await;
     let mut warnings = BTreeSet::new();
     for version in &versions {
         for listing in &listings_with_release(&publisher, version, args.channel.as_deref())? {
@@ -88,6 +94,21 @@ pub(super) async fn recall_release(
         warn(warning);
     }
     printed
+}
+
+/// A machine that has changed its channel keeps its release, and reads only the new channel. Returns the listings of
+/// such channels with `version` added, so that it can be recalled there.
+fn list_for_moved_machines(
+    publisher: &ChannelPublisher,
+    followers: &Followers,
+    version: &Version,
+) -> Result<Vec<ChannelListing>, CliError> {
+    let mut listings = publisher.listings()?;
+    listings.retain_mut(|listing| {
+        followers.by_release(&listing.channel).any(|(release, _)| *release == version.to_string())
+            && listing.add_release(ReleaseOffer::new(version.clone(), Rollout::Share(0.0))).is_ok()
+    });
+    Ok(listings)
 }
 
 /// Returns the later releases into which a timer has copied versions of the recalled one. If the timer had found
