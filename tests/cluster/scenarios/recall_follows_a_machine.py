@@ -13,6 +13,8 @@ def scenario(lab: Lab) -> None:
     publisher.init(soak="1h", security_soak="1h")
     channels.join_etcd(publisher, node, "alpha")
     channels.join_etcd(publisher, publisher.node, "stable")
+    image = ("rebootctl", "channel", "-C", channels.DIRECTORY, "add", "1.0.0", "--to", "alpha", "--image", "/etc/passwd")
+    assert "accept no system image" in publisher.node.run(*image, check=False).stderr
     releases = []
     for version in ("2.0", "3.0"):
         channels.offer(lab, {TOOL: version})

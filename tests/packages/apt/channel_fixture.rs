@@ -1,6 +1,10 @@
 //! Test fixture: a release channel, an apt archive, and a node that follows the channel.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
@@ -104,9 +108,20 @@ impl ChannelFixture {
     }
 
     pub async fn publish_set(&self, version: &str, set: ReleaseSystemSet) {
+        Self::publish_with(self.publisher(), version, set).await;
+    }
+
+    /// Does without the checks of `rebootctl channel add`.
+    pub async fn publish_image(&self, version: &str, file: &Path) {
+        let mut publisher = self.publisher();
+        let image = Some(publisher.put_system_image(file, version).unwrap());
+        let set = ReleaseSystemSet { image, ..host_package_set(Vec::new()).await };
+        Self::publish_with(publisher, version, set).await;
+    }
+
+    async fn publish_with(mut publisher: ChannelPublisher, version: &str, set: ReleaseSystemSet) {
         let version = Version::parse(version).unwrap();
         let release = Release::new(version.clone(), Timestamp::UNIX_EPOCH, vec![set]);
-        let mut publisher = self.publisher();
         publisher.put_release(&release).unwrap();
         let mut listing = publisher.channel_listing("stable").unwrap();
         listing.add_release(ReleaseOffer::new(version, Rollout::ALL_NODES)).unwrap();

@@ -230,18 +230,20 @@ async fn the_release_key_alone_gets_no_package_and_no_image_installed() {
         concern(&channel, "release-incomplete").contains("only its release key vouches for them")
     );
 
-    fs::write(fixture.dir.path().join("image"), [7; 8192]).unwrap();
-    let archive = "deb [signed-by=/usr/share/keyrings/debian-keyring.gpg] http://127.0.0.1:9 a b";
-    for (version, content) in [
-        ("9000.1.0", &["--image", "../image"][..]),
-        ("9000.2.0", &["--set", "../set.json", "--keep-packages", "--archive", archive]),
-    ] {
-        rebootctl(&fixture, &[&["add", version, "--to", "stable"], content].concat());
+    let assert_is_refused = async |version: &str| {
         let (report, channel) = fixture.check().await;
         assert_eq!((report.plan, channel.current), (None, None::<Version>));
         let refusal = format!("{version} has a system image or archives of its own");
         assert!(channel.held.concat().contains(&refusal), "{:?}", channel.held);
-    }
+    };
+    let image = fixture.dir.path().join("image");
+    fs::write(&image, [7; 8192]).unwrap();
+    fixture.publish_image("9000.1.0", &image).await;
+    assert_is_refused("9000.1.0").await;
+    let archive = "deb [signed-by=/usr/share/keyrings/debian-keyring.gpg] http://127.0.0.1:9 a b";
+    let content = ["--set", "../set.json", "--keep-packages", "--archive", archive];
+    rebootctl(&fixture, &[&["add", "9000.2.0", "--to", "stable"], &content[..]].concat());
+    assert_is_refused("9000.2.0").await;
 }
 
 #[tokio::test]

@@ -27,6 +27,12 @@ pub(super) async fn add_release_to_channel(
     now: Timestamp,
 ) -> Result<u8, CliError> {
     let mut publisher = ChannelPublisher::open(dir)?;
+    if publisher.is_release_key_online() && args.source.image.is_some() {
+        return Err(CliError::failed(
+            "machines accept no system image from a channel whose release key is online, as the \
+             timer's is: publish it in another channel directory",
+        ));
+    }
     let mut listing = publisher.channel_listing(&args.channel)?;
     let version = args.release;
     let (mut sets, urls) = load_release_sets(&args.source, &args.archives).await?;
