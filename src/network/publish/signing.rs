@@ -21,8 +21,8 @@ use crate::keys::SigningKeyFile;
 /// The version of the TUF specification that `tough` implements.
 pub(super) const TUF_SPEC_VERSION: &str = "1.0.0";
 
-const NO_KEY_ADVICE: &str = "the current key is not in the keys directory; put it there, or pass a root key to \
-    renew-root with --key FILE";
+const NO_KEY_ADVICE: &str = "the current key is not in the keys directory; put it there, or run renew-root \
+    with a root key (--key FILE), and with --replace online or --replace release if that key is lost";
 
 pub(super) async fn sign_metadata<T: Role + Serialize>(
     subject: &'static str,

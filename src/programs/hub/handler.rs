@@ -287,7 +287,7 @@ impl FleetLockRequestHandler {
             return Ok(HubResponse::Ok);
         }
         Err(HubResponse::forbidden(format!(
-            "{}. If this machine is a clone, run `rebootctl join` on it again",
+            "{}. If this machine is a clone, run `rebootctl join` with the join string on it again",
             needs_administrator_message(FREE_OTHER_SLOT)
         )))
     }

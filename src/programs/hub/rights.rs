@@ -42,7 +42,7 @@ impl ClientRole {
 
     pub(super) fn require_own_id(&self, id: &str) -> Result<(), HubResponse> {
         let why = "this token belongs to a machine with another id. If this machine is a clone or has a new \
-            machine id, run `rebootctl join` on it again";
+            machine id, run `rebootctl join` with the join string on it again";
         if self.may_act_as(id) { Ok(()) } else { Err(HubResponse::forbidden(why)) }
     }
 

@@ -332,7 +332,7 @@ async fn a_joined_agent_uses_the_lock_and_refusals_say_what_to_do() {
     admin.apply_semaphore_change("g", &change(manual("b"))).await.unwrap();
 
     let clone = acquire("clone").await.unwrap_err().to_string();
-    assert!(clone.ends_with("run `rebootctl join` on it again"), "{clone}");
+    assert!(clone.ends_with("run `rebootctl join` with the join string on it again"), "{clone}");
     let unlock = change(SemaphoreAdminOp::Unlock("b".to_owned()));
     let refused = agent.apply_semaphore_change("g", &unlock).await.unwrap_err().to_string();
     assert!(refused.ends_with("`lockkeeper-hub init --admin` prints on the hub"), "{refused}");

@@ -166,6 +166,9 @@ pub fn allow_refusal(state: &State) -> Option<&'static str> {
 pub fn rollback_refusal(state: &State) -> Option<&'static str> {
     match &state.phase {
         _ if failed_plan_to_roll_back(state).is_some() => None,
+        Phase::Failed { job, cause: FailureCause::Health, .. } if job.plan.is_none() => Some(
+            "this machine has failed without an update: to roll back an earlier one, run `rebootctl accept` first",
+        ),
         Phase::Failed { .. } => {
             Some("this machine has failed, and has no update to roll back: see `rebootctl explain`")
         }
