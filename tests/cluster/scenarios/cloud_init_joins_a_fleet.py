@@ -28,7 +28,11 @@ def provision(lab: Lab, join: str, name: str, kind: str) -> None:
     node = fresh_node(lab, name, user_data(lab, join), kind)
     node.path("/etc/apt/sources.list.d/lab.sources").unlink()
     node.write("/etc/lockkeeper/conf.d/50-quick.toml", QUICK_SETTINGS)
+    hub = lab.nodes[0]
+    hub.run("systemctl", "stop", "lockkeeper-hub")
     node.start()
+    until("the first join fails", lambda: "cannot reach the hub" in (node.read(LOG) or ""), 120, 0.5, lambda: node.read(LOG))
+    hub.run("systemctl", "start", "lockkeeper-hub")
     result = until("cloud-init ends", lambda: node.read("/var/lib/cloud/data/result.json"), 120, 0.5, lambda: node.read(LOG))
     assert json.loads(result)["v1"]["errors"] == [] and "NoCloud" in result, f"{result}\n{node.read(LOG)}"
     assert node.read("/var/lib/ran-in-its-turn") is not None, node.read(LOG)

@@ -12,11 +12,14 @@ write_files:
     permissions: "0600"
     content: |
       JOIN_STRING
+# No package_upgrade: apt does not know which versions the fleet has quarantined.
 packages: [lockkeeper]
 runcmd:
   - set -e
   # For a machine without a fleet: rebootctl init --window "sun 03:00-05:00"
-  - rebootctl join --file /run/lockkeeper-join --window "sun 03:00-05:00"
+  - join() { rebootctl join --file /run/lockkeeper-join --window "sun 03:00-05:00"; }
+  # The hub may be away for its own update.
+  - tries=1; until join; do [ $((tries += 1)) -le 20 ]; sleep 30; done
   - rm /run/lockkeeper-join
   # Without --wait, the update begins when cloud-init has ended, so its reboot interrupts nothing.
   - rebootctl apply --json
