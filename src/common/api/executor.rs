@@ -85,9 +85,9 @@ pub struct UpdateCheckReport {
     /// The entries of the quarantine whose own versions are installed. Agents of 0.4 read this.
     #[serde(default)]
     pub installed: BTreeSet<String>,
-    /// The installed binary packages whose versions are quarantined.
+    /// The installed binary packages whose versions are quarantined, each after the id of its entry.
     #[serde(default)]
-    pub quarantined: BTreeSet<NamedVersion>,
+    pub quarantined: BTreeSet<(String, NamedVersion)>,
 }
 
 /// The reply to `Review`: how the updates that are installed have turned out.

@@ -16,7 +16,7 @@ impl FleetMachine {
         self.quarantine_status()?.bypassed.get(&entry.id)
     }
 
-    pub(super) fn quarantine_status(&self) -> Option<&QuarantineStatus> {
+    pub(crate) fn quarantine_status(&self) -> Option<&QuarantineStatus> {
         self.report()?.quarantine.as_ref()
     }
 

@@ -62,13 +62,12 @@ pub(crate) async fn complete_check_report(
     let installed = manager.installed_sources().await?;
     report.installed = quarantine.installed_entries(&installed);
     report.superseded = quarantine.superseded_entries(&installed, |a, b| manager.is_newer(a, b));
-    let is_quarantined = |package: &InstalledPackage| {
-        [&package.source, &package.binary]
-            .iter()
-            .any(|own| quarantine.keep_back_reason(own).is_some())
+    let with_entry = |InstalledPackage { binary, source }| {
+        let why =
+            [&source, &binary].into_iter().find_map(|own| quarantine.keep_back_reason(own))?;
+        Some((why.quarantine?, binary))
     };
-    report.quarantined =
-        installed.into_iter().filter(is_quarantined).map(|package| package.binary).collect();
+    report.quarantined = installed.into_iter().filter_map(with_entry).collect();
     Ok(())
 }
 

@@ -57,7 +57,7 @@ pub enum Event {
     /// Versions were lifted from the quarantine, which applies to this machine's own entries too.
     QuarantineLifted(Lift),
     /// A check has found the entries that newer versions have superseded, and the quarantined packages that are installed.
-    QuarantineCompared { superseded: BTreeSet<String>, installed: BTreeSet<NamedVersion> },
+    QuarantineCompared { superseded: BTreeSet<String>, installed: BTreeSet<(String, NamedVersion)> },
     /// An update check has measured what the [retries](crate::quarantine::retry) wait for.
     RetryFacts(Box<RetryFacts>),
     /// An administrator has accepted these failures between cycles.

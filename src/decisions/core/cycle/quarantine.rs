@@ -32,6 +32,9 @@ pub struct QuarantineMemory {
     pub unwritten: Option<QuarantineChange>,
     /// The entries of which the last check has found newer versions installed.
     pub superseded: BTreeSet<String>,
+    /// By entry, one of its packages that the last check has found installed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub installed: BTreeMap<String, NamedVersion>,
     /// By entry, a package that this machine has kept back, and that something else has then installed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub bypassed: BTreeMap<String, NamedVersion>,
@@ -136,14 +139,15 @@ impl QuarantineMemory {
     /// `installed` are the quarantined packages that a check has found, and `kept_back` is from the check before.
     pub(crate) fn note_installed(
         &mut self,
-        installed: &BTreeSet<NamedVersion>,
+        installed: BTreeSet<(String, NamedVersion)>,
         kept_back: &[KeptBackPackage],
     ) {
         let skipped = kept_back.iter().filter_map(|kept| {
             Some((kept.why.quarantine.clone()?, NamedVersion::new(&kept.name, &kept.version)))
         });
         let all = skipped.chain(std::mem::take(&mut self.bypassed));
-        self.bypassed = all.filter(|(_, package)| installed.contains(package)).collect();
+        self.bypassed = all.filter(|package| installed.contains(package)).collect();
+        self.installed = installed.into_iter().rev().collect();
     }
 
     /// Evaluates the check at `checked`, which has found `kept_back`.
@@ -166,7 +170,11 @@ impl QuarantineMemory {
         let gone = self.retries.iter().filter(is_gone).map(|retry| retry.entry.clone()).collect();
         let superseded = &self.superseded | &gone;
         let status = QuarantineStatus::after_check(self.entries(), kept_back, &superseded, checked);
-        QuarantineStatus { bypassed: self.bypassed.clone(), ..status }
+        QuarantineStatus {
+            installed: self.installed.clone(),
+            bypassed: self.bypassed.clone(),
+            ..status
+        }
     }
 
     /// Takes over what the store has. A failure of this `node` that is missing there, and was not

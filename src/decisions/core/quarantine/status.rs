@@ -26,6 +26,9 @@ pub struct QuarantineStatus {
     /// What the machine will do about its own entries.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub retries: BTreeMap<String, RetryOutlook>,
+    /// By entry, one of its packages that the machine has installed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub installed: BTreeMap<String, NamedVersion>,
     /// By entry, a package that something else than lockkeeper has installed despite it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub bypassed: BTreeMap<String, NamedVersion>,

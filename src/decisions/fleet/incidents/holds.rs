@@ -73,8 +73,19 @@ pub(super) fn quarantine_effects(
         count => format!(", so {} it", counted_with_verb(count, "machine", ("skips", "skip"))),
     };
     let fixes = entry.security_fixes().filter(|_| !problem.machines.is_empty());
+    // The incident tells by itself what has become of the machine that has failed.
+    let others = fleet.machines.iter().filter(|(id, _)| Some(*id) != entry.node.as_ref());
+    let (names, packages): (Vec<&str>, Vec<_>) = others
+        .filter_map(|(_, one)| {
+            Some((&*one.record.name, one.quarantine_status()?.installed.get(&entry.id)?))
+        })
+        .unzip();
+    let installed = packages.first().map(|package| {
+        format!("{package} is installed on {}.", abbreviated_list(names.into_iter(), 3))
+    });
     [format!("The update is quarantined{who}.")]
         .into_iter()
+        .chain(installed)
         .chain(fixes.map(|fixes| format!("This holds back {fixes}.")))
         .collect()
 }

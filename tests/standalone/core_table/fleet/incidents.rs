@@ -136,6 +136,26 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
 }
 
 #[test]
+fn machines_that_have_a_quarantined_version_are_named() {
+    let mut fleet = after_rollback();
+    let nginx = || [(nginx_entry().id, NamedVersion::new("nginx", "2"))].into();
+    for (is_bypassed, step) in [(false, NEWER_VERSION), (true, "run on c: apt-cache policy nginx")]
+    {
+        add_machine(&mut fleet, "c", |report| {
+            let bypassed = if is_bypassed { nginx() } else { [].into() };
+            report.quarantine = Some(QuarantineStatus {
+                installed: nginx(),
+                bypassed,
+                ..QuarantineStatus::default()
+            });
+        });
+        let incident = &find_incidents(&fleet, wall(NOON), None)[0];
+        assert_eq!(incident.effects[1], "nginx 2 is installed on c.");
+        assert!(incident.step.to_string().ends_with(step), "{}", incident.step);
+    }
+}
+
+#[test]
 fn a_late_failure_on_two_machines_is_one_incident() {
     let mut fleet = after_rollback();
     let again = QuarantineEntry {
