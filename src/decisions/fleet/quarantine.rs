@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use jiff::Timestamp;
 use lockkeeper_core::{
     packages::version::NamedVersion,
     quarantine::{QuarantineEntry, status::QuarantineStatus},
@@ -53,15 +54,19 @@ impl Fleet {
             .collect()
     }
 
-    /// Returns the ids of the entries whose versions no machine could still install.
+    /// Returns the ids of the entries whose versions no machine could still install. If the machine that has failed
+    /// is gone, its pool may have been scaled to zero, and its successors would install them.
     #[must_use]
-    pub fn ended_quarantine_entries(&self) -> Vec<&str> {
-        let has_ended = |id: &&str| {
+    pub fn ended_quarantine_entries(&self, now: Timestamp) -> Vec<&str> {
+        let has_ended = |entry: &&QuarantineEntry| {
             let has_passed = |machine: &FleetMachine| {
-                machine.quarantine_status().is_some_and(|status| status.passed.contains(*id))
+                machine.quarantine_status().is_some_and(|status| status.passed.contains(&entry.id))
             };
-            self.machines_in_lock().next().is_some() && self.machines_in_lock().all(has_passed)
+            let has_left = entry.node.as_ref().is_some_and(|id| !self.machines.contains_key(id));
+            self.machines_in_lock().next().is_some()
+                && self.machines_in_lock().all(has_passed)
+                && (!has_left || entry.is_old(now))
         };
-        self.quarantine.entries.iter().map(|entry| entry.id.as_str()).filter(has_ended).collect()
+        self.quarantine.entries.iter().filter(has_ended).map(|entry| entry.id.as_str()).collect()
     }
 }

@@ -59,7 +59,7 @@ impl LockStore {
         }
         let fleet = self.read_fleet().await?;
         let mut remaining = Some(fleet.quarantine.clone());
-        for id in fleet.ended_quarantine_entries() {
+        for id in fleet.ended_quarantine_entries(clock::wall_clock_now()) {
             let (by, reason) = ("lockkeeper", "no machine could still install it");
             let lift = Lift::new(id, (by, reason), clock::wall_clock_now());
             remaining = self.change_quarantine(&QuarantineChange::Lift(lift)).await?;

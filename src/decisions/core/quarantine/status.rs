@@ -74,6 +74,14 @@ impl RetryOutlook {
     }
 }
 
+impl QuarantineEntry {
+    /// Returns whether a machine that is not offered its versions by `now` is not going to be.
+    #[must_use]
+    pub fn is_old(&self, now: Timestamp) -> bool {
+        now.duration_since(self.since) > LONGEST_MIRROR_LAG
+    }
+}
+
 impl QuarantineStatus {
     /// Evaluates the check at `checked`, which has found `kept_back` and the `superseded` entries.
     pub(crate) fn after_check<'a>(
@@ -85,8 +93,7 @@ impl QuarantineStatus {
         let waiting: BTreeSet<String> =
             kept_back.iter().filter_map(|kept| kept.why.quarantine.clone()).collect();
         let has_passed = |entry: &&QuarantineEntry| {
-            let is_old =
-                checked.is_some_and(|at| at.duration_since(entry.since) > LONGEST_MIRROR_LAG);
+            let is_old = checked.is_some_and(|at| entry.is_old(at));
             !waiting.contains(&entry.id) && (is_old || superseded.contains(&entry.id))
         };
         let passed = entries.filter(has_passed).map(|entry| entry.id.clone());

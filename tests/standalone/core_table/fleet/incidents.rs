@@ -156,6 +156,23 @@ fn machines_that_have_a_quarantined_version_are_named() {
 }
 
 #[test]
+fn an_entry_outlasts_its_machine_by_thirty_days() {
+    let mut fleet = after_rollback();
+    for name in ["a", "b"] {
+        add_machine(&mut fleet, name, |report| {
+            report.quarantine = Some(QuarantineStatus {
+                passed: [nginx_entry().id].into(),
+                ..QuarantineStatus::default()
+            });
+        });
+    }
+    let after = |days: i64| nginx_entry().since + jiff::SignedDuration::from_hours(24 * days);
+    assert_eq!(fleet.ended_quarantine_entries(after(0)).len(), 1);
+    fleet.machines.remove("a");
+    assert_eq!([29, 31].map(|days| fleet.ended_quarantine_entries(after(days)).len()), [0, 1]);
+}
+
+#[test]
 fn a_late_failure_on_two_machines_is_one_incident() {
     let mut fleet = after_rollback();
     let again = QuarantineEntry {
