@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::cycle::service::ServiceFault;
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +122,22 @@ impl ServiceMemory {
         self.accepted.extend(names.iter().map(|name| (*name).to_owned()));
         self.down_since.retain(|name, _| !names.contains(&name.as_str()));
     }
+}
+
+/// Returns whether `unit` is an administrator's own service that has failed in the first hour of a new instance.
+/// That instance was started to run it. On an older machine, such a unit is more likely forgotten.
+#[must_use]
+pub fn has_failed_on_new_machine(
+    unit: &SystemdUnit,
+    memory: &ServiceMemory,
+    uptime: SignedDuration,
+) -> bool {
+    memory.verified.is_none()
+        && uptime < SignedDuration::from_hours(1)
+        && unit.is_failing()
+        && unit.file_state == "enabled"
+        && unit.service_type != "oneshot"
+        && unit.file.starts_with("/etc/systemd/system/")
 }
 
 /// `events` are those of the unit in this boot.

@@ -83,6 +83,7 @@ class Server(SingleServer):
 def scenario(lab: Lab) -> None:
     with names.serving(lab.net):
         Server(lab).run(
+            application_that_never_starts_is_an_outage,
             perl_module_reaches_its_service,
             perl_module_reaches_an_own_application,
             library_reaches_a_chrooted_daemon,
@@ -103,6 +104,17 @@ def scenario(lab: Lab) -> None:
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
         )
+
+
+def application_that_never_starts_is_an_outage(server: Server) -> None:
+    """This must be the first case: only a machine that has had no update is new."""
+    node = server.node
+    node.write("/etc/systemd/system/app.service", "[Service]\nExecStartPre=/bin/false\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n")
+    node.script("systemctl enable -q --now app || true")
+    try:
+        until("the status names it", lambda: "app.service" in status_text(node), 30, 1, lambda: status_text(node))
+    finally:
+        node.script("systemctl disable -q app; systemctl reset-failed app")
 
 
 def perl_module_reaches_its_service(server: Server) -> None:

@@ -15,6 +15,7 @@ use lockkeeper_workloads::{
     container::ContainerEngine,
     in_service::{ServiceMemory, WorkloadStatus, status_of_container, status_of_unit},
 };
+use lockkeeper_workloads::{in_service::has_failed_on_new_machine, unit::SystemdUnit};
 use tracing::warn;
 
 use super::{
@@ -56,7 +57,7 @@ pub(crate) async fn report_service(
     let _guard = context.service_memory_lock.lock().await;
     let before = load_memory(context);
     let (mut memory, mut report) = (before.clone(), ServiceReport::default());
-    let mut conditions = observe_units(context, &memory, watches_all).await?;
+    let mut conditions = observe_units(context, &mut memory, watches_all).await?;
     if watches_all {
         let (containers, probes) =
             tokio::join!(observe_containers(context, &mut memory), observe_probes(context));
@@ -88,7 +89,7 @@ pub(crate) async fn report_service(
 /// Without `watches_all`, only the accepted services are of interest.
 async fn observe_units(
     context: &ExecutorContext,
-    memory: &ServiceMemory,
+    memory: &mut ServiceMemory,
     watches_all: bool,
 ) -> Result<WorkloadStatuses, WorkloadError> {
     let systemd = &context.systemd;
@@ -108,6 +109,12 @@ async fn observe_units(
     let mut events = systemd.unit_journal_events(None, &troubled).await;
     events.retain(|event| !memory.is_overcome(event));
     let now = clock::wall_clock_now();
+    if watches_all && memory.verified.is_none() && units.values().any(SystemdUnit::is_failing) {
+        let uptime =
+            now.duration_since(systemd.read_unit("basic.target").await?.since.unwrap_or(now));
+        let new = units.values().filter(|unit| has_failed_on_new_machine(unit, memory, uptime));
+        memory.expected.extend(Vec::from_iter(new.map(|unit| unit.name.clone())));
+    }
     Ok(units
         .iter()
         .filter_map(|(name, unit)| Some((name.clone(), status_of_unit(unit, &events, now)?)))
