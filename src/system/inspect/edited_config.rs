@@ -27,9 +27,11 @@ pub fn find_edited_file(etc: &Path, unit: &SystemdUnit, since: Timestamp) -> Opt
     let named = arguments.map(PathBuf::from).filter(|path| path.starts_with(etc) && path.is_file());
     let own = [name, product, &format!("{name}.conf"), &format!("default/{name}")]
         .map(|relative| etc.join(relative));
+    // Each `daemon-reload` writes the generated units again.
     let paths = unit
         .config_files
         .iter()
+        .filter(|file| !file.contains("/systemd/generator"))
         .map(PathBuf::from)
         .chain(named)
         .chain(own.into_iter().filter(|_| !name.is_empty()));
@@ -67,6 +69,7 @@ mod tests {
             ("openvpn@office", "openvpn/ipp.txt", false),
             ("shop", "other/named.toml", true),
             ("shop", "other/unnamed.toml", false),
+            ("legacy", "run/systemd/generator.late/legacy.service", false),
             ("systemd-logind", "systemd/system/shop.service", false),
         ] {
             let etc = tempfile::tempdir().unwrap();
@@ -78,6 +81,10 @@ mod tests {
             let unit = SystemdUnit {
                 name: format!("{service}.service"),
                 exec_start,
+                config_files: vec![format!(
+                    "{}/run/systemd/generator.late/legacy.service",
+                    etc.path().display()
+                )],
                 ..SystemdUnit::default()
             };
             let found = |since| find_edited_file(etc.path(), &unit, since).map(PathBuf::from);

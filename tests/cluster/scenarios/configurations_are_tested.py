@@ -1,5 +1,5 @@
-"""With the real Postfix, Dovecot, PHP-FPM, Unbound, BIND, Samba, MariaDB, fail2ban, nftables and sssd of Debian 12 and 13, each
-shipped configuration test passes and changes no file. After each mistake, it fails exactly if a restart of the service fails.
+"""With the real Postfix, Exim, Dovecot, PHP-FPM, Unbound, BIND, Samba, MariaDB, fail2ban, nftables and sssd of Debian 12 and 13,
+each shipped configuration test passes and changes no file. After each mistake, it fails exactly if a restart of the service fails.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from lab.node import Node
 from lab.wait import until
 
 TESTS = "/usr/lib/lockkeeper/config-tests.d"
-SAVE = "tar -C / -cf /var/tmp/saved.tar etc var/lib/unbound"
+SAVE = "mkdir -p /var/lib/unbound; tar -C / -cf /var/tmp/saved.tar etc var/lib/unbound"
 SSSD = "[sssd]\ndomains = own\n[domain/own]\nid_provider = proxy\nproxy_lib_name = files\nauth_provider = none\n"
 RESTORE = "tar -C / -xf /var/tmp/saved.tar"
 
@@ -32,7 +32,9 @@ class Daemon:
 
 def scenario(lab: Lab) -> None:
     nodes = [lab.node(f"debian-{release}", f"daemons-{release}") for release in (12, 13)]
-    for node in nodes:
+    # It conflicts with Postfix.
+    mailer = lab.node("mailer", "exim")
+    for node in [*nodes, mailer]:
         # BIND has port 53.
         node.write("/etc/unbound/unbound.conf.d/port.conf", "server:\n  port: 5353\n")
         node.write("/etc/lockkeeper/conf.d/50-lab.toml", 'check = { first = "1h", interval = "1h" }\n')
@@ -45,13 +47,13 @@ def scenario(lab: Lab) -> None:
         node.script(SAVE)
 
     def run(case: Callable[[Node], Daemon]) -> None:
-        for node in nodes:
+        for node in [mailer] if case is exim else nodes:
             try:
                 check(lab, node, case(node))
             finally:
                 node.script(RESTORE)
 
-    run_cases(lab, [postfix, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run)
+    run_cases(lab, [postfix, exim, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run)
 
 
 def postfix(node: Node) -> Daemon:
@@ -65,6 +67,11 @@ def postfix(node: Node) -> Daemon:
         },
         ("postconf smtpd_tls_cert_file=/etc/gone.pem", "echo 'no_such_parameter = 1' >> /etc/postfix/main.cf"),
     )
+
+
+def exim(_: Node) -> Daemon:
+    add = "echo '{}' >> /etc/exim4/exim4.conf.template".format
+    return Daemon("exim4.service", {"sed -i '1i message_size_limt = 50M' /etc/exim4/exim4.conf.template": "message_size_limt"}, (add("# note"),))
 
 
 def dovecot(_: Node) -> Daemon:
@@ -98,7 +105,13 @@ def unbound(_: Node) -> Daemon:
     )
 
 
-def bind(_: Node) -> Daemon:
+def bind(node: Node) -> Daemon:
+    node.write("/etc/bind/db.shop", "$TTL 60\n@ SOA ns root 1 60 60 60 60\n@ NS ns\nns A 192.0.2.1\n")
+    node.script("""echo 'zone "shop.test" { type master; file "/etc/bind/db.shop"; };' >> /etc/bind/named.conf.local""")
+    assert restarts(node, "named.service") and not failure(node, "named.service")
+    node.script("echo 'www A 192.0.2.300' >> /etc/bind/db.shop; rndc reload shop.test || true")
+    assert "would lose the zone shop.test" in (report := failure(node, "named.service")), report
+    node.script(RESTORE)
     return Daemon(
         "named.service",
         {

@@ -13,7 +13,7 @@ use lockkeeper_workloads::{
     check,
     losses::Losses,
     owner::WorkloadStarter,
-    record::{Units, WorkloadRecord},
+    record::{SystemdUnit, Units, WorkloadRecord},
     rootless::sanitize_user_messages,
 };
 use tokio::time::timeout;
@@ -198,11 +198,17 @@ pub(super) fn add_processes(context: &ExecutorContext, record: &mut WorkloadReco
     let mut loaded = list_files_used_by_services(Path::new("/proc")).unwrap_or_default();
     let etc = context.layout.path_under_root("etc");
     for unit in &mut record.units {
-        let Some(now) = units.get(&unit.name).filter(|now| now.main_pid != 0) else { continue };
-        (unit.program, unit.main_pid) =
-            (processes::executable_path(now.main_pid), Some(now.main_pid));
-        unit.loaded = loaded.remove(&unit.name).unwrap_or_default();
+        // The daemon of an init script runs without a main process.
+        let runs = |now: &&SystemdUnit| {
+            now.main_pid != 0 || (now.kind() == "service" && now.sub == "running")
+        };
+        let Some(now) = units.get(&unit.name).filter(runs) else { continue };
         unit.edited = now.since.and_then(|since| find_edited_file(&etc, now, since));
+        if now.main_pid != 0 {
+            (unit.program, unit.main_pid) =
+                (processes::executable_path(now.main_pid), Some(now.main_pid));
+            unit.loaded = loaded.remove(&unit.name).unwrap_or_default();
+        }
     }
 }
 
