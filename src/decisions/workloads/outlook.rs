@@ -141,7 +141,7 @@ impl RebootOutlook {
             .iter()
             .filter(|fact| matches!(fact, BaselineFact::Firewall { is_saved: false, .. }));
         self.workloads.extend(unsaved.map(|fact| {
-            let why = "no service is known to load its rules; unless one does, \
+            let why = "no running service loads its rules; unless a boot script does, \
                        save them, as with netfilter-persistent";
             WorkloadRebootPrediction::lost(fact.name(), WorkloadStarter::Nobody, why.to_owned())
         }));

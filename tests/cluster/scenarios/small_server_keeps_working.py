@@ -89,6 +89,7 @@ def scenario(lab: Lab) -> None:
             library_reaches_a_chrooted_daemon,
             nftables_leaves_other_rules,
             unsaved_nat_is_missed_after_a_reboot,
+            unsaved_forwarding_is_missed_after_a_reboot,
             silent_mail_server_is_rolled_back,
             broken_helper_or_plugin_is_rolled_back,
             broken_login_module_is_rolled_back,
@@ -158,6 +159,20 @@ def unsaved_nat_is_missed_after_a_reboot(server: Server) -> None:
         server.node.script(command)
         server.await_end_of_incident(name)
         server.node.script("systemctl restart nftables")
+
+
+def unsaved_forwarding_is_missed_after_a_reboot(server: Server) -> None:
+    node, forward = server.node, "echo 1 > /proc/sys/net/ipv4/ip_forward"
+    node.write("/etc/systemd/system/vpn.service", f"[Unit]\nAfter=nftables.service\n[Service]\nExecStart=/sbin/iptables -t nat -A {NAT}\n")
+    node.wants("multi-user.target", "vpn.service")
+    node.write("/etc/sysctl.d/no-forwarding.conf", "net.ipv4.ip_forward = 0\n")
+    node.script(f"iptables -t nat -A {NAT}; {forward}")
+    server.add_kernel()
+    server.update()
+    server.await_incident("firewall nat ip_forward")
+    node.script(forward)
+    server.await_end_of_incident("ip_forward")
+    node.script("rm /etc/systemd/system/vpn.service /etc/systemd/system/*.wants/vpn.service; systemctl restart nftables")
 
 
 def silent_mail_server_is_rolled_back(server: Server) -> None:

@@ -34,6 +34,8 @@ use crate::{
 pub const INSPECT_FIREWALL_SUBCOMMAND: &str = "inspect-firewall";
 /// A drop-in for the name's prefix sets the sandbox.
 const UNIT: &str = "lockkeeper-firewall-rules.service";
+/// NAT does nothing without this setting, which is as often left unsaved.
+const FORWARDING: &str = "nat ip_forward";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const IPTABLES: [(&str, &str); 4] = [
     ("ip", "iptables-nft-save"),
@@ -70,8 +72,11 @@ pub async fn main() -> io::Result<()> {
         try_join_all(iptables),
         output("nft", &["--json", "--terse", "list", "ruleset"])
     )?;
-    let tables: BTreeSet<String> =
+    let mut tables: BTreeSet<String> =
         iptables.into_iter().flatten().chain(tables_of_nftables(&nft)).collect();
+    if fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|on| on.trim() == "1") {
+        tables.insert(FORWARDING.to_owned());
+    }
     io::stdout().write_all(&serde_json::to_vec(&tables)?)
 }
 
@@ -124,7 +129,10 @@ async fn find_services_in_use(
 }
 
 pub(super) async fn find_facts(context: &ExecutorContext) -> Result<Vec<BaselineFact>, String> {
-    let tables = measure(context).await?;
+    let mut tables = measure(context).await?;
+    if !tables.iter().any(|name| is_nat(name) && name != FORWARDING) {
+        tables.remove(FORWARDING);
+    }
     if tables.is_empty() {
         return Ok(Vec::new());
     }
@@ -133,9 +141,8 @@ pub(super) async fn find_facts(context: &ExecutorContext) -> Result<Vec<Baseline
             .await;
     let has_service = !services.map_err(|error| format_error_chain(&error))?.is_empty();
     let fact = |table: String| {
-        // Installers of VPNs often add their NAT beside a saved firewall.
-        let is_saved = (has_service && !is_nat(&table))
-            || programs::has_come_back(context, &BaselineFact::firewall_name(&table));
+        let is_saved =
+            has_service || programs::has_come_back(context, &BaselineFact::firewall_name(&table));
         BaselineFact::Firewall { table, is_saved }
     };
     Ok(tables.into_iter().map(fact).collect())
