@@ -85,6 +85,14 @@ impl Mount {
         Some(self.root.join(path.strip_prefix(&self.mount_point).ok()?))
     }
 
+    /// Returns the path under this mount that leads to the directory which `other` has mounted.
+    #[must_use]
+    pub fn path_to_root_of(&self, other: &Self) -> Option<PathBuf> {
+        let rest =
+            other.root.strip_prefix(&self.root).ok().filter(|_| self.device == other.device)?;
+        Some(self.mount_point.join(rest))
+    }
+
     /// Returns a udev property of the mounted device, such as `ID_FS_UUID`.
     #[must_use]
     pub fn udev_property(&self, layout: &SystemPathLayout, name: &str) -> Option<String> {

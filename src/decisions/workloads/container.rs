@@ -100,6 +100,10 @@ pub struct Container {
     pub pull_rule: PullRule,
     /// The host paths that are bind-mounted into the container.
     pub bind_sources: Vec<PathBuf>,
+    /// The source and the destination of each bind mount and volume.
+    pub mounted: Vec<(PathBuf, PathBuf)>,
+    /// Where the sources really are that are symbolic links or volumes. Known only while a record is taken.
+    pub real_sources: Vec<PathBuf>,
     /// The id of the container's first process, or 0.
     pub pid: u32,
     /// Names or ids of the containers whose namespaces or volumes this container uses.

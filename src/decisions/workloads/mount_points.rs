@@ -1,5 +1,7 @@
 //! Finds the directories of mount units, and the mounts on which a container's data lies.
 
+use std::path::Path;
+
 use crate::{
     container::Container,
     unit::{SystemdUnit, Units},
@@ -65,10 +67,26 @@ fn is_path_below_dir(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Returns the names of the mount units that hold the sources of the container's bind mounts.
+/// Returns the names of the mount units that hold the sources of the container's bind mounts and volumes.
 pub(crate) fn mounts_of(container: &Container, units: &Units) -> Vec<String> {
-    let holds_source =
-        |path: &str| container.bind_sources.iter().any(|source| source.starts_with(path));
+    let sources = || container.bind_sources.iter().chain(&container.real_sources);
+    let holds_source = |path: &str| sources().any(|source| source.starts_with(path));
     let mounts = administrators_mounts(units).filter(|(_, path)| holds_source(path));
     mounts.map(|(unit, _)| unit.name.clone()).collect()
+}
+
+/// Returns the names of the mount units below those sources, as with `-v /mnt:/mnt`. A container that has the whole
+/// root only watches the machine.
+pub(crate) fn mounts_below(container: &Container, units: &Units) -> Vec<String> {
+    let is_below = |path: &Path| {
+        let mut sources = container.bind_sources.iter().chain(&container.real_sources);
+        sources
+            .any(|source| source.parent().is_some() && path != source && path.starts_with(source))
+    };
+    // An engine's own directory may be among them, with the roots of its containers.
+    let mounts = administrators_mounts(units).filter(|(_, path)| !path.ends_with("/merged"));
+    mounts
+        .filter(|(_, path)| is_below(Path::new(path)))
+        .map(|(unit, _)| unit.name.clone())
+        .collect()
 }

@@ -50,7 +50,8 @@ impl WorkloadRecord {
     #[must_use]
     pub fn mount_unit_names(&self) -> Vec<String> {
         let mounts = self.watched_mounts().into_iter();
-        mounts.flat_map(|mount| [mount.clone(), automount_of(mount)]).collect()
+        let below = self.containers.iter().flat_map(|container| container.submounts.clone());
+        mounts.flat_map(|mount| [mount.clone(), automount_of(mount)]).chain(below).collect()
     }
 
     /// Adds the missing mounts to `lost`, with the containers that need them. Those must not be started.
@@ -76,7 +77,10 @@ impl WorkloadRecord {
         now: &Container,
         units: &Units,
     ) -> bool {
-        let mounted_at = recorded.mounts.iter().filter_map(|mount| units.get(mount)?.since).max();
+        let mounts =
+            recorded.mounts.iter().chain(&recorded.submounts).filter_map(|mount| units.get(mount));
+        let mounted_at =
+            mounts.filter(|mount| mount.active == "active").filter_map(|mount| mount.since).max();
         mounted_at > Some(self.taken) && mounted_at > now.started
     }
 }

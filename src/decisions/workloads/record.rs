@@ -23,7 +23,10 @@ pub use super::{
     container::{Container, ContainerEngine, ContainerHealth, RestartPolicy},
     unit::{SystemdUnit, Units},
 };
-use crate::{baseline::BaselineFact, mount_points::mounts_of};
+use crate::{
+    baseline::BaselineFact,
+    mount_points::{mounts_below, mounts_of},
+};
 
 /// The schema version of the stored workload record.
 pub const WORKLOAD_RECORD_SCHEMA_VERSION: u32 = 1;
@@ -179,6 +182,9 @@ pub struct RecordedContainer {
     /// The mount units that hold the sources of its bind mounts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<String>,
+    /// The mount units below those sources. It may run without them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub submounts: Vec<String>,
     /// The mechanism that starts the container after a reboot. `None` in records written by older
     /// versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -465,6 +471,7 @@ impl RecordedContainer {
             compose: now.compose.clone(),
             shares_with: now.shares_with.clone(),
             mounts: mounts_of(now, units),
+            submounts: mounts_below(now, units),
             starter: now.starter,
             skip_reason: None,
             missing_namespace_owner: now.missing_namespace_owner.clone(),

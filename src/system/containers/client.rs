@@ -320,6 +320,10 @@ fn container_from_response(
     let (start_period, starting_for) = health_check_timing(config.healthcheck.as_ref());
     let label_pairs = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let network = host.network_mode.as_deref().unwrap_or_default();
+    let mounted = response.mounts.iter().flatten().filter_map(|mount| {
+        Some((PathBuf::from(mount.source.as_ref()?), PathBuf::from(mount.destination.as_ref()?)))
+    });
+    let mounted = mounted.collect();
     let binds = response
         .mounts
         .into_iter()
@@ -341,6 +345,8 @@ fn container_from_response(
         compose_origin: parse_compose_origin(&labels),
         pull_rule: PullRule::default(),
         bind_sources: binds.filter_map(|mount| mount.source).map(PathBuf::from).collect(),
+        mounted,
+        real_sources: Vec::new(),
         pid: state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default(),
         image_id: strip_digest_prefix(&response.image.unwrap_or_default()).to_owned(),
         shares_with: prerequisite_containers(&host),

@@ -44,6 +44,7 @@ mod podman;
 mod podman_compat;
 mod raw_http;
 pub mod reader;
+pub mod real_sources;
 pub mod snapd;
 mod sockets;
 pub mod standalone;

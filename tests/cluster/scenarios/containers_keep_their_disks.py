@@ -46,7 +46,7 @@ def scenario(lab: Lab) -> None:
     node.script(SET_UP)
     server = SingleServer(lab, node)
     server.init()
-    server.run(late_disk, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system)
+    server.run(late_disk, late_disk_by_other_paths, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system)
 
 
 @contextlib.contextmanager
@@ -80,6 +80,22 @@ def late_disk(server: SingleServer) -> None:
         server.update()
         assert sees_its_data(server), "the container sees the directory below the mount"
         server.assert_no_alarm()
+
+
+def late_disk_by_other_paths(server: SingleServer) -> None:
+    node = server.node
+    ways = {"link": ("/srv/link:/data", "/data"), "volume": ("photos:/data", "/data"), "parent": ("/mnt:/m", "/m/usb/photos")}
+    node.script("ln -s /mnt/usb/photos /srv/link; docker volume create -o type=none -o o=bind -o device=/mnt/usb/photos photos")
+    for name, (mount, _) in ways.items():
+        node.script(f"docker run --detach --name {name} --restart always --network none -v {mount} web /bin/idle")
+    try:
+        node.script("mkdir /run/root; mount --bind / /run/root; mkdir -p /run/root/mnt/usb/photos; umount /run/root")
+        server.add_kernel("echo 'until [ $(pgrep -cf [/]bin/idle) = 3 ]; do sleep 0.5; done; sleep 1' > /etc/lab-disk")
+        server.update()
+        for name, (_, data) in ways.items():
+            assert node.run("docker", "exec", name, "/bin/busybox", "cat", f"{data}/db", check=False).stdout == "real\n", name
+    finally:
+        node.script(f"docker rm --force {' '.join(ways)}; : > /etc/lab-disk")
 
 
 def missing_disk(server: SingleServer) -> None:

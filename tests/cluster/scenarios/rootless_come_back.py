@@ -71,6 +71,7 @@ def scenario(lab: Lab) -> None:
     ):
         assert text in journal, f"not in the journal: {text}"
 
+    replaced_mount_reaches_a_container(lab, node)
     broken_runtime_is_rolled_back(lab, node)
 
     lab.say("a container that is unhealthy after the boot")
@@ -82,6 +83,18 @@ def scenario(lab: Lab) -> None:
     assert "alice: container sick (podman) is unhealthy" in halt["reason"], halt
     node.script("touch /run/lab-good/yes")
     until("the fixed node gives its slot back", lambda: not lab.etcd.slots()["holders"], 90)
+
+
+def replaced_mount_reaches_a_container(lab: Lab, node: Node) -> None:
+    """As when an update restarts the FUSE service of a cloud drive."""
+    node.script("mount -t tmpfs old /mnt")
+    as_user(node, "alice", f"{RUN} --name photos --volume=/mnt:/data {IDLE}")
+    last = node.state()["last"]
+    lab.repo.custom("lab-kernel", "2.1", postinst="umount --lazy /mnt; mount -t tmpfs new /mnt; echo new > /mnt/db")
+    lab.publish()
+    until("the update is done", lambda: node.state()["last"] != last and node.phase() == "steady", 120, 0.3, node.explain)
+    assert as_user(node, "alice", "podman exec photos /bin/busybox cat /data/db", check=False) == "new\n"
+    as_user(node, "alice", "podman rm --force photos")
 
 
 def broken_runtime_is_rolled_back(lab: Lab, node: Node) -> None:

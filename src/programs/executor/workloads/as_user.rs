@@ -18,7 +18,7 @@ use rustix::process::geteuid;
 
 pub use super::user_protocol::USER_HELPER_SUBCOMMAND;
 use super::{
-    outlook, record, restore,
+    mounts, outlook, record, restore,
     user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user},
     verify,
 };
@@ -108,9 +108,9 @@ async fn handle_user_helper_request(
         }
         UserHelperTask::Restore { record, grace_secs } => {
             let grace = Duration::from_secs(grace_secs);
-            UserHelperResponse::Restored(
-                restore::restore_recorded_workloads(&context, &record, grace).await?,
-            )
+            let started = restore::restore_recorded_workloads(&context, &record, grace).await?;
+            mounts::settle_mounts(&context, &record).await;
+            UserHelperResponse::Restored(started)
         }
         UserHelperTask::Images(request) => {
             UserHelperResponse::Images(Box::pin(rootless_helper::handle(context, *request)).await?)

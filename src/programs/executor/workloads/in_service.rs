@@ -13,9 +13,12 @@ use lockkeeper_host::clock;
 use lockkeeper_workloads::{
     check::HealthCheckOutcome,
     container::ContainerEngine,
-    in_service::{ServiceMemory, WorkloadStatus, status_of_container, status_of_unit},
+    in_service::{
+        ServiceMemory, WorkloadStatus, has_failed_on_new_machine, status_of_container,
+        status_of_unit,
+    },
+    unit::SystemdUnit,
 };
-use lockkeeper_workloads::{in_service::has_failed_on_new_machine, unit::SystemdUnit};
 use tracing::warn;
 
 use super::{

@@ -1,27 +1,25 @@
 //! Keeps containers from running on the empty directory below a file system that is missing, or has come late.
 
 use lockkeeper_core::error::format_error_chain;
-use lockkeeper_workloads::restore_policy::RestoreMode;
+use lockkeeper_workloads::{record::WorkloadRecord, restore_policy::RestoreMode};
 use tracing::warn;
 
 use super::{observe::observe_workloads, record_file, replaced_sockets::restart_container};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
-/// Stops or restarts such containers. Errors are only logged.
-pub(super) async fn settle_mounts(context: &ExecutorContext) {
-    if let Err(error) = settle(context).await {
+/// Stops or restarts such containers; those of a user are only restarted. Errors are only logged.
+pub(super) async fn settle_mounts(context: &ExecutorContext, record: &WorkloadRecord) {
+    if let Err(error) = settle(context, record).await {
         warn!("cannot check the mounts of the containers: {}", format_error_chain(&error));
     }
 }
 
-async fn settle(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
-    if record.containers.iter().all(|own| own.mounts.is_empty()) {
+async fn settle(context: &ExecutorContext, record: &WorkloadRecord) -> Result<(), WorkloadError> {
+    if record.containers.iter().all(|own| own.mounts.is_empty() && own.submounts.is_empty()) {
         return Ok(());
     }
-    let record = context.apply_restore_exemptions(record).await;
     let units = context.systemd.read_units(&record.mount_unit_names()).await?;
-    let snapshot = observe_workloads(context, &record).await?;
+    let snapshot = observe_workloads(context, record).await?;
     for own in &record.containers {
         let now = snapshot.observed.containers.get(&(own.engine, own.name.clone()));
         let Some(now) = now.filter(|now| now.running) else { continue };

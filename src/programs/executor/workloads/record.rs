@@ -182,7 +182,8 @@ async fn scan_running_workloads(
 ) -> Result<(WorkloadRecord, BootDependencyGraph), WorkloadError> {
     // List units first, because querying Podman's containers activates its socket.
     let boot = context.systemd.read_boot_graph().await?;
-    let found = containers::list_all_containers(&context.systemd).await?;
+    let mut found = containers::list_all_containers(&context.systemd).await?;
+    containers::real_sources::add_real_sources(&mut found.running);
     for sentence in &found.engine_warnings {
         warn!("{sentence}");
     }

@@ -80,7 +80,10 @@ pub async fn restore_workloads(
     let started = restore_recorded_workloads(context, &record, grace).await?;
     if !record.containers.is_empty() {
         restart_containers_with_replaced_sockets(context, &record).await;
-        mounts::settle_mounts(context).await;
+        // The restore may have brought mounts back.
+        if let Some(record) = record_file::load_workload_record(context)? {
+            mounts::settle_mounts(context, &context.apply_restore_exemptions(record).await).await;
+        }
     }
     Ok(started)
 }

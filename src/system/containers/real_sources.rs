@@ -1,0 +1,70 @@
+//! Finds where the data of a running container really is. The source of a mount may be a symbolic link, or a volume
+//! that is itself a bind mount. Only the kernel's tables are read, because the file system may hang.
+
+use std::{fs, path::PathBuf};
+
+use lockkeeper_host::mounts::{Mount, parse_mount_table};
+use lockkeeper_workloads::container::Container;
+
+pub fn add_real_sources(containers: &mut [Container]) {
+    let read = |process: &str| {
+        fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap_or_default()
+    };
+    let host = read("1");
+    for container in containers.iter_mut().filter(|container| !container.mounted.is_empty()) {
+        container.real_sources =
+            find_real_sources(container, &read(&container.pid.to_string()), &host);
+    }
+}
+
+fn find_real_sources(container: &Container, own: &str, host: &str) -> Vec<PathBuf> {
+    let host: Vec<Mount> = parse_mount_table(host).collect();
+    let mut found = Vec::new();
+    for (source, destination) in &container.mounted {
+        let Some(mount) = parse_mount_table(own).rfind(|mount| mount.mount_point == *destination)
+        else {
+            continue;
+        };
+        let is_bind = container.bind_sources.contains(source);
+        // A volume's own mount exists only while its container runs.
+        let others = host.iter().filter(|other| is_bind || other.mount_point != *source);
+        let paths: Vec<PathBuf> =
+            others.filter_map(|other| other.path_to_root_of(&mount)).collect();
+        // Other paths to a source that is no link are only aliases.
+        if paths.contains(source) {
+            found.push(source.clone());
+        } else {
+            found.extend(paths);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_and_volumes_are_followed_but_aliases_are_not() {
+        let line =
+            |root: &str, point: &str| format!("1 1 0:40 {root} {point} rw - nfs4 nas:/ rw\n");
+        let host =
+            line("/", "/mnt/nas") + &line("/media", "/export/media") + &line("/tv", "/volumes/tv");
+        for (source, is_bind, root, expected) in [
+            ("/mnt/nas/media", true, "/media", &["/mnt/nas/media"][..]),
+            ("/srv/link", true, "/photos", &["/mnt/nas/photos"]),
+            ("/volumes/tv", false, "/tv", &["/mnt/nas/tv"]),
+        ] {
+            let bind_sources = Vec::from_iter(is_bind.then(|| source.into()));
+            let container = Container {
+                bind_sources,
+                mounted: vec![(source.into(), "/data".into())],
+                ..Container::default()
+            };
+            assert_eq!(
+                find_real_sources(&container, &line(root, "/data"), &host),
+                Vec::from_iter(expected.iter().map(PathBuf::from))
+            );
+        }
+    }
+}
