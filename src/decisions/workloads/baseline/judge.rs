@@ -258,6 +258,13 @@ impl BaselineComparison<'_> {
             BaselineFact::Firewall { table, is_saved } => {
                 is_nat(table) || (self.now.has_rebooted && !is_saved)
             }
+            // A proxy lacks the container that stays down with its disk.
+            BaselineFact::Http { site, .. }
+                if matches!(self.now.sites.get(site), Some(Ok(502..=504)))
+                    && self.record.lost.iter().any(|name| name.starts_with("container ")) =>
+            {
+                true
+            }
             BaselineFact::Port { owner, .. } | BaselineFact::Http { owner, .. } => {
                 let mut programs = self.record.baseline.iter().filter_map(BaselineFact::program);
                 programs.any(|program| program.service.as_ref() == Some(owner) && is_gone(program))

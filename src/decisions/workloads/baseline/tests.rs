@@ -386,3 +386,22 @@ fn mail_logins_and_an_own_resolver_must_work_again() {
         assert_eq!(violated_fact_names(&record, &now).join(", "), expected);
     }
 }
+
+#[test]
+fn a_bad_gateway_is_only_a_loss_while_a_container_lacks_its_disk() {
+    let site = Site { address: "127.0.0.1:80".parse().unwrap(), tls: false, name: None };
+    let fact =
+        BaselineFact::Http { site: site.clone(), owner: "nginx.service".into(), status: 200 };
+    for (lost, status, is_loss) in [
+        ("container db (docker)", 502, true),
+        ("container db (docker)", 500, false),
+        ("mnt.mount", 502, false),
+    ] {
+        let mut now = sample_server_measurements();
+        let mut record = workload_record_with_baseline(&now, &[]);
+        record.lost.insert(lost.to_owned());
+        now.sites.insert(site.clone(), Ok(status));
+        let comparison = BaselineComparison { record: &record, now: &now, running: &[].into() };
+        assert_eq!(comparison.is_only_lost(&fact), is_loss, "{lost} {status}");
+    }
+}
