@@ -139,7 +139,7 @@ impl SystemdUnit {
     /// Returns whether the service was started by hand and remains active after its command exited,
     /// like a tunnel, a firewall or a Compose project. Such services are left to systemd if the
     /// boot or a device starts them.
-    fn is_manual_remain_after_exit(&self) -> bool {
+    pub(crate) fn is_manual_remain_after_exit(&self) -> bool {
         let by_hand = self.wanted_by.is_empty() && self.triggered_by.is_empty();
         let with_device = self.requires.iter().any(|name| name.ends_with(".device"));
         self.sub == "exited" && by_hand && !with_device

@@ -53,6 +53,8 @@ struct UnitSigns {
     restarts: BTreeMap<String, u32>,
     /// The services that have ever been seen running; for a template, its name.
     started: BTreeSet<String>,
+    /// Those of them that are active without a process, as an init script is after its daemon has died.
+    exited: Vec<String>,
 }
 
 /// Looks at the services whenever systemd's failures or the settings change, and now and then while anything is wrong.
@@ -93,6 +95,9 @@ pub(super) async fn watch_services(
                 signs.started.extend(
                     running.iter().filter_map(|name| name.split('@').next()).map(str::to_owned),
                 );
+                signs.exited = list(&["exited"]).await;
+                signs.exited.retain(|name| signs.started.contains(name));
+                signs.exited.sort();
             }
             if poll == 0 {
                 signs.restarts = systemd.auto_restart_counts().await.unwrap_or_default();

@@ -38,6 +38,13 @@ ExecStartPost=/bin/sleep 1
 [Install]
 WantedBy=multi-user.target
 """
+INIT_SCRIPT = """#!/bin/sh
+### BEGIN INIT INFO
+# Provides: legacy
+# Default-Start: 2 3 4 5
+### END INIT INFO
+[ "$1" != start ] || sleep infinity &
+"""
 # It runs until it is told to end.
 TASK = "touch /run/lab-begun; until [ -e /run/lab-end ]; do sleep 0.5; done; rm /run/lab-begun /run/lab-end"
 
@@ -102,6 +109,7 @@ def scenario(lab: Lab) -> None:
             run_of_puppet_is_awaited,
             missing_disk_prevents_the_reboot,
             stopped_rival_gives_the_port_back,
+            dead_daemon_of_an_init_script_is_an_outage,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
         )
@@ -336,6 +344,19 @@ def stopped_rival_gives_the_port_back(server: Server) -> None:
     server.add_kernel()
     server.update()
     assert node.processes("web.service") and not node.processes("old-web.service"), server.processes()
+
+
+def dead_daemon_of_an_init_script_is_an_outage(server: Server) -> None:
+    node = server.node
+    node.write("/etc/init.d/legacy", INIT_SCRIPT, 0o755)
+    node.script("update-rc.d legacy defaults; systemctl daemon-reload; systemctl start legacy")
+    try:
+        until("it has been seen running", lambda: node.script("grep -rl legacy.service /var/lib/lockkeeper-executor || true"), 40, 1)
+        node.script("systemctl kill legacy")
+        until("the status names it", lambda: "its daemon has ended" in status_text(node), 40, 1, lambda: status_text(node))
+        assert not server.is_healthy()
+    finally:
+        node.script("systemctl stop legacy; update-rc.d legacy remove")
 
 
 def hidden_processes_are_no_all_clear(server: Server) -> None:
