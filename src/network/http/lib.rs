@@ -45,6 +45,8 @@ pub enum HttpError {
     Request(reqwest::Error),
     #[error("the response is too large")]
     ResponseTooLarge,
+    #[error("the server sends the source of a PHP script instead of its output")]
+    ScriptSource,
     #[error("the server has sent no certificate")]
     NoServerCertificate,
 }
@@ -118,7 +120,7 @@ pub async fn fetch_unverified_certificate(
 }
 
 /// Returns the status with which the server at `address` answers `GET url`, whatever the name in `url`
-/// resolves to. The certificate is not verified, because nothing secret is sent and only the status is read.
+/// resolves to. The certificate is not verified, because nothing secret is sent.
 pub async fn fetch_status_at(
     url: &str,
     address: SocketAddr,
@@ -141,7 +143,15 @@ pub async fn fetch_status_at(
     let builder =
         builder.timeout(timeout).tls_danger_accept_invalid_certs(true).resolve(&host, address);
     let response = builder.build().map_err(HttpError::Build)?.get(url).send().await;
-    Ok(response.map_err(HttpError::Request)?.status().as_u16())
+    let mut response = response.map_err(HttpError::Request)?;
+    let status = response.status().as_u16();
+    // A server that has lost its module for PHP answers with 200, and gives the passwords away.
+    match response.chunk().await {
+        Ok(Some(start)) if start.trim_ascii_start().starts_with(b"<?php") => {
+            Err(HttpError::ScriptSource)
+        }
+        _ => Ok(status),
+    }
 }
 
 /// Only the first call has an effect. Later calls fail harmlessly, since all choose the same provider.

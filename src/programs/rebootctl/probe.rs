@@ -171,6 +171,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_site_that_sends_the_source_of_php_fails() {
+        let (address, task) =
+            spawn_fake_http_server(&["200 OK\r\nContent-Length: 8\r\n\r\n<?php 1;"]);
+        let status =
+            fetch_status_at(&format!("http://{address}/"), address.parse().unwrap(), PROBE_TIMEOUT)
+                .await;
+        assert!(status.unwrap_err().to_string().contains("the source of a PHP script"));
+        task.join().unwrap();
+    }
+
+    #[tokio::test]
     async fn unresponsive_server_times_out_over_http_but_passes_over_tcp() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
