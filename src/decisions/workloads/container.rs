@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{owner::WorkloadStarter, restore_policy::RestorePolicy, unit::RESTART_LOOP_WINDOW};
+use crate::baseline::site::Site;
 
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
@@ -115,6 +116,8 @@ pub struct Container {
     pub ports: Vec<String>,
     /// The TCP ports inside the container to which those lead.
     pub inner_ports: Vec<u16>,
+    /// The host's addresses that lead to its ports 80 and 443.
+    pub sites: Vec<Site>,
 }
 
 impl Container {

@@ -24,7 +24,7 @@ pub use super::{
     unit::{SystemdUnit, Units},
 };
 use crate::{
-    baseline::BaselineFact,
+    baseline::{BaselineFact, site::Site},
     mount_points::{mounts_below, mounts_of},
 };
 
@@ -192,6 +192,9 @@ pub struct RecordedContainer {
     /// Why lockkeeper must not start the container. `None` if it may.
     #[serde(skip)]
     pub skip_reason: Option<String>,
+    /// The web sites that it publishes. Known only while the record is being taken.
+    #[serde(skip)]
+    pub sites: Vec<Site>,
     /// The id of a removed container whose namespace this container needs in order to start.
     #[serde(skip)]
     pub missing_namespace_owner: Option<String>,
@@ -472,6 +475,7 @@ impl RecordedContainer {
             shares_with: now.shares_with.clone(),
             mounts: mounts_of(now, units),
             submounts: mounts_below(now, units),
+            sites: now.sites.clone(),
             starter: now.starter,
             skip_reason: None,
             missing_namespace_owner: now.missing_namespace_owner.clone(),

@@ -37,6 +37,7 @@ use super::{
     compose_labels::{parse_compose_labels, parse_compose_origin},
     error::ContainerError,
     podman_compat,
+    published::{published_ports, published_sites},
 };
 
 /// The timeout for API requests. It allows for a socket-activated Docker that has to start first.
@@ -353,6 +354,7 @@ fn container_from_response(
         missing_namespace_owner: None,
         was_out_of_memory: state.oom_killed.unwrap_or_default(),
         ports: published_ports(&host),
+        sites: published_sites(&host),
         inner_ports: host
             .port_bindings
             .iter()
@@ -381,23 +383,6 @@ fn container_from_response(
         started: parse_time(state.started_at),
         finished: parse_time(state.finished_at),
     }
-}
-
-/// Returns the host ports that a container publishes, or `any` if it uses the host network.
-fn published_ports(host: &HostConfig) -> Vec<String> {
-    if host.network_mode.as_deref() == Some("host") {
-        return vec!["any".to_owned()];
-    }
-    let bindings =
-        host.port_bindings.iter().flatten().filter_map(|(_, bindings)| bindings.as_ref());
-    let mut ports: Vec<String> = bindings
-        .flatten()
-        .filter_map(|binding| binding.host_port.clone())
-        .filter(|port| !matches!(port.as_str(), "" | "0"))
-        .collect();
-    ports.sort_unstable();
-    ports.dedup();
-    ports
 }
 
 /// Returns the start period of a container's health check, and the longest time that the engine may

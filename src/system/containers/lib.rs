@@ -42,6 +42,7 @@ pub mod kube;
 pub mod login;
 mod podman;
 mod podman_compat;
+mod published;
 mod raw_http;
 pub mod reader;
 pub mod real_sources;

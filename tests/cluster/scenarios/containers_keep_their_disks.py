@@ -1,6 +1,8 @@
 """A container of Debian's Docker never goes on serving the empty directory below its file system. If that comes late, or its
 FUSE service is restarted, the container is restarted. If it stays away, the container stays down, and both are an incident for
 which no update is blamed. A file system that hangs does not hold an update up.
+
+The web server in a container has to answer after an update.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ def scenario(lab: Lab) -> None:
     node.script(SET_UP)
     server = SingleServer(lab, node)
     server.init()
-    server.run(late_disk, late_disk_by_other_paths, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system)
+    server.run(late_disk, late_disk_by_other_paths, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system, silent_site)
 
 
 @contextlib.contextmanager
@@ -137,3 +139,12 @@ def hanging_file_system(server: SingleServer) -> None:
             server.update(timeout=45)
         finally:
             node.script("systemctl kill --signal=CONT pool")
+
+
+def silent_site(server: SingleServer) -> None:
+    """Docker keeps the published port open."""
+    server.node.script("docker run --detach --name site -p 8099:80 web /bin/idle")
+    server.add_kernel("docker exec site /bin/busybox httpd -p 80 -h /www", needs_reboot=False)
+    server.update()
+    server.add_kernel("pkill -9 -f '[h]ttpd -p 80'", needs_reboot=False)
+    assert "(container site (docker) answered with" in (reason := server.update("rolled-back")), reason

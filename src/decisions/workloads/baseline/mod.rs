@@ -10,6 +10,7 @@ pub mod judge;
 pub mod observed;
 pub mod program;
 pub mod select;
+pub(crate) mod site;
 pub mod sites;
 pub mod sockets;
 

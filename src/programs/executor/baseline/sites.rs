@@ -13,6 +13,7 @@ use lockkeeper_workloads::{
         sites::find_sites,
     },
     record::WorkloadRecord,
+    restore_policy::RestoreMode,
 };
 use tracing::warn;
 
@@ -39,16 +40,23 @@ pub(super) async fn find_site_facts(
             network.listeners.iter().filter(|open| open.unit == unit.name).collect();
         let read = |path: &str| read_files(&context.config_root, path);
         let sites = find_sites(unit.program.as_deref().unwrap_or_default(), &listeners, &read);
-        owners.extend(sites.into_iter().map(|site| (site, &unit.name)));
+        owners.extend(sites.into_iter().map(|site| (site, unit.name.clone())));
+    }
+    for container in record
+        .containers
+        .iter()
+        .filter(|one| one.restore == RestoreMode::Required && !one.in_restart_loop)
+    {
+        owners.extend(container.sites.iter().map(|site| (site.clone(), container.to_string())));
     }
     owners.retain(|site, _| {
         !site.is_exempted_by(|name| matches_any_glob(ignore, name))
             && !network.is_remote(site.address.ip())
     });
     let answers = request_sites(context, owners.keys().cloned().collect()).await;
-    let fact = |(site, owner): (Site, &String)| {
+    let fact = |(site, owner): (Site, String)| {
         let status = answers.get(&site)?.clone().ok().filter(|status| *status < 500)?;
-        Some(BaselineFact::Http { site, owner: owner.clone(), status })
+        Some(BaselineFact::Http { site, owner, status })
     };
     owners.into_iter().filter_map(fact).collect()
 }
