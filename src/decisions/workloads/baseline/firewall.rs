@@ -57,10 +57,14 @@ fn nat_name(source: Option<&str>) -> String {
     format!("nat {}", source.unwrap_or("all").trim_end_matches("/32"))
 }
 
-/// Docker's rules exclude their bridge or name a protocol, and other programs use chains of their own.
+/// The rules of Docker, LXC and Incus exclude their bridge or its network, or name a protocol. Other programs use
+/// chains of their own.
 fn nat_of_iptables(words: &[&str]) -> Option<String> {
     let after = |option| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
-    let is_of_engine = words.windows(2).any(|pair| pair == ["!", "-o"]) || words.contains(&"-p");
+    let excludes = |option| words.windows(2).any(|pair| pair == ["!", option]);
+    let is_of_engine = excludes("-o")
+        || words.contains(&"-p")
+        || (excludes("-d") && after("-j") == Some("MASQUERADE"));
     (words[1] == "POSTROUTING"
         && matches!(after("-j"), Some("MASQUERADE" | "SNAT"))
         && !is_of_engine)
@@ -69,8 +73,9 @@ fn nat_of_iptables(words: &[&str]) -> Option<String> {
 
 fn nat_of_nftables(statements: &[Value]) -> Option<String> {
     let matches = || statements.iter().map(|statement| &statement["match"]);
-    let is_of_engine =
-        matches().any(|one| one["op"] == "!=" && one["left"]["meta"]["key"] == "oifname");
+    let is_of_engine = matches().filter(|one| one["op"] == "!=").any(|one| {
+        one["left"]["meta"]["key"] == "oifname" || one["left"]["payload"]["field"] == "daddr"
+    });
     let source = matches().find(|one| one["left"]["payload"]["field"] == "saddr");
     let source =
         source.map(|one| &one["right"]).and_then(|right| match right["prefix"]["addr"].as_str() {
@@ -239,6 +244,7 @@ mod tests {
     fn only_an_administrators_source_nat_counts() {
         let saved = "*nat\n-A POSTROUTING -s 10.8.0.0/24 -o eth0 -j MASQUERADE\n-A POSTROUTING -j SNAT --to-source 192.0.2.1\n\
             -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE\n-A LIBVIRT_PRT -s 192.168.122.0/24 -j MASQUERADE\n\
+            -A POSTROUTING -s 10.0.3.0/24 ! -d 10.0.3.0/24 -j MASQUERADE\n\
             -A POSTROUTING -s 172.17.0.2/32 -d 172.17.0.2/32 -p tcp -m tcp --dport 80 -j MASQUERADE\n";
         assert_eq!(Vec::from_iter(tables_of_iptables("ip", saved)), ["nat 10.8.0.0/24", "nat all"]);
         let rule = |chain, addr| {
