@@ -20,6 +20,19 @@ pub enum GuestManager {
     Lxd,
 }
 
+impl GuestManager {
+    /// Returns the services whose restart shuts the guests down, as an update of Incus does.
+    #[must_use]
+    pub const fn stopping_services(self) -> &'static [&'static str] {
+        match self {
+            Self::Libvirt => &["libvirt-guests.service"],
+            Self::Lxc => &["lxc.service"],
+            Self::Incus => &["incus-startup.service"],
+            Self::Lxd => &["lxd-containers.service", "snap.lxd.daemon.service"],
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guest {
     pub manager: GuestManager,

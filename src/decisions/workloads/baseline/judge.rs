@@ -252,8 +252,12 @@ impl BaselineComparison<'_> {
         };
         match fact {
             BaselineFact::Program(program) => program.comeback != Comeback::Required,
-            // Without a reboot, its user may have shut it down.
-            BaselineFact::Guest(guest) => !(self.now.has_rebooted && guest.is_restored()),
+            // If nothing else has stopped it, its user may have.
+            BaselineFact::Guest(guest) => {
+                let was_stopped =
+                    self.now.has_rebooted || self.now.stopped_managers.contains(&guest.manager);
+                !(was_stopped && guest.is_restored())
+            }
             // A VPN or a failover may remove its NAT at any time.
             BaselineFact::Firewall { table, is_saved } => {
                 is_nat(table) || (self.now.has_rebooted && !is_saved)

@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::guest::Guest;
+use super::guest::{Guest, GuestManager};
 pub use super::site::Site;
 use crate::{container::ContainerEngine, process::Process};
 
@@ -213,6 +213,8 @@ pub struct BaselineMeasurements {
     pub running_guests: Vec<Guest>,
     /// The recorded guests that have no definition.
     pub undefined_guests: Vec<Guest>,
+    /// The managers that have shut their guests down since the record was taken.
+    pub stopped_managers: Vec<GuestManager>,
     /// Whether the machine has rebooted since the record was taken.
     pub has_rebooted: bool,
     /// The tables that drop incoming packets, and the rules for NAT.

@@ -4,12 +4,13 @@ use std::{path::Path, time::Duration};
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::clock;
-use lockkeeper_inspect::guests::list_running_guests;
+use lockkeeper_inspect::guests::{is_defined, list_running_guests};
 use lockkeeper_systemd::scripts::{ScriptSpec, run_script_in_unit};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
         guest::{Guest, has_guest_orchestrator},
+        observed::BaselineMeasurements,
     },
     boot::WorkloadAfterReboot,
     cluster::ClusterManagers,
@@ -42,6 +43,29 @@ pub(super) async fn find_facts(
         }
     }
     guests.into_iter().map(BaselineFact::Guest).collect()
+}
+
+/// Adds to `now`, which must have the processes, what is needed to judge the recorded `guests`.
+pub(super) async fn measure(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    guests: Vec<&Guest>,
+    now: &mut BaselineMeasurements,
+) {
+    now.running_guests = list_running_guests(&now.processes);
+    for guest in guests.into_iter().filter(|guest| !guest.is_among(&now.running_guests)) {
+        now.undefined_guests.extend((!is_defined(guest)).then(|| guest.clone()));
+        for service in guest.manager.stopping_services() {
+            if context
+                .systemd
+                .read_unit(service)
+                .await
+                .is_ok_and(|unit| unit.stopped_at > Some(record.taken))
+            {
+                now.stopped_managers.push(guest.manager);
+            }
+        }
+    }
 }
 
 /// A guest that has stopped before the reboot may have been migrated. It is only reported if it stays away.

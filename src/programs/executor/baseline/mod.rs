@@ -16,10 +16,7 @@ use std::{
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob, packages::plan::PlanId};
 use lockkeeper_host::processes::list_processes;
-use lockkeeper_inspect::{
-    guests::{is_defined, list_running_guests},
-    loader, login_modules, sockets,
-};
+use lockkeeper_inspect::{loader, login_modules, sockets};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
@@ -343,9 +340,8 @@ async fn measure_baseline_facts(
     if facts.iter().any(|fact| fact.program().is_some() || fact.guest().is_some()) {
         now.processes =
             list_processes().map_err(|error| format!("cannot list the processes: {error}"))?;
-        now.running_guests = list_running_guests(&now.processes);
-        let guests = facts.iter().filter_map(|fact| fact.guest());
-        now.undefined_guests = guests.filter(|guest| !is_defined(guest)).cloned().collect();
+        let recorded = facts.iter().filter_map(|fact| fact.guest()).collect();
+        guests::measure(context, record, recorded, &mut now).await;
     }
     if facts.iter().any(|fact| matches!(fact, BaselineFact::Firewall { .. })) {
         now.firewalls = firewall::measure(context).await?;
