@@ -105,6 +105,8 @@ pub struct Container {
     pub mounted: Vec<(PathBuf, PathBuf)>,
     /// Where the sources really are that are symbolic links or volumes. Known only while a record is taken.
     pub real_sources: Vec<PathBuf>,
+    /// A source whose file system is no longer mounted on the host. Known as [`Self::real_sources`] is.
+    pub detached_source: Option<PathBuf>,
     /// The id of the container's first process, or 0.
     pub pid: u32,
     /// Names or ids of the containers whose namespaces or volumes this container uses.

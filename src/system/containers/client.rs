@@ -348,6 +348,7 @@ fn container_from_response(
         bind_sources: binds.filter_map(|mount| mount.source).map(PathBuf::from).collect(),
         mounted,
         real_sources: Vec::new(),
+        detached_source: None,
         pid: state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default(),
         image_id: strip_digest_prefix(&response.image.unwrap_or_default()).to_owned(),
         shares_with: prerequisite_containers(&host),

@@ -6,20 +6,29 @@ use std::{fs, path::PathBuf};
 use lockkeeper_host::mounts::{Mount, parse_mount_table};
 use lockkeeper_workloads::container::Container;
 
+/// A rootless engine has its own copies of these.
+const SYSTEM_DIRS: [&str; 6] = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/run"];
+
 pub fn add_real_sources(containers: &mut [Container]) {
-    let read = |process: &str| {
-        fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap_or_default()
-    };
-    let host = read("1");
+    let read = |process: &str| fs::read_to_string(format!("/proc/{process}/mountinfo")).ok();
+    let Some(host) = read("1") else { return };
     for container in containers.iter_mut().filter(|container| !container.mounted.is_empty()) {
-        container.real_sources =
-            find_real_sources(container, &read(&container.pid.to_string()), &host);
+        (container.real_sources, container.detached_source) = find_real_sources(
+            container,
+            &read(&container.pid.to_string()).unwrap_or_default(),
+            &host,
+        );
     }
 }
 
-fn find_real_sources(container: &Container, own: &str, host: &str) -> Vec<PathBuf> {
+/// Also returns a source whose file system only the container still has.
+fn find_real_sources(
+    container: &Container,
+    own: &str,
+    host: &str,
+) -> (Vec<PathBuf>, Option<PathBuf>) {
     let host: Vec<Mount> = parse_mount_table(host).collect();
-    let mut found = Vec::new();
+    let (mut found, mut detached) = (Vec::new(), None);
     for (source, destination) in &container.mounted {
         let Some(mount) = parse_mount_table(own).rfind(|mount| mount.mount_point == *destination)
         else {
@@ -30,6 +39,9 @@ fn find_real_sources(container: &Container, own: &str, host: &str) -> Vec<PathBu
         let others = host.iter().filter(|other| is_bind || other.mount_point != *source);
         let paths: Vec<PathBuf> =
             others.filter_map(|other| other.path_to_root_of(&mount)).collect();
+        if is_bind && paths.is_empty() && !SYSTEM_DIRS.iter().any(|dir| source.starts_with(dir)) {
+            detached = Some(source.clone());
+        }
         // Other paths to a source that is no link are only aliases.
         if paths.contains(source) {
             found.push(source.clone());
@@ -37,7 +49,7 @@ fn find_real_sources(container: &Container, own: &str, host: &str) -> Vec<PathBu
             found.extend(paths);
         }
     }
-    found
+    (found, detached)
 }
 
 #[cfg(test)]
@@ -62,9 +74,11 @@ mod tests {
                 ..Container::default()
             };
             assert_eq!(
-                find_real_sources(&container, &line(root, "/data"), &host),
+                find_real_sources(&container, &line(root, "/data"), &host).0,
                 Vec::from_iter(expected.iter().map(PathBuf::from))
             );
+            let detached = find_real_sources(&container, &line(root, "/data"), "").1;
+            assert_eq!(detached, is_bind.then(|| source.into()));
         }
     }
 }

@@ -273,6 +273,11 @@ impl ContainerGroup {
             && !facts.mending.contains(&container.workload_name())
         {
             Some(Obstacle::new(format!("{name} is not healthy now: repair it first")))
+        } else if let Some(source) = &container.detached_source {
+            let source = source.display();
+            Some(Obstacle::new(format!(
+                "the file system of {source} is no longer mounted: mount it, and restart {name}"
+            )))
         } else {
             let why = format!(
                 "{} shares the namespaces or volumes of {name}: make both services of one Compose project",

@@ -5,7 +5,9 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_containers::{self as containers, EngineClient, standalone::ReplaceError};
+use lockkeeper_containers::{
+    self as containers, EngineClient, real_sources::add_real_sources, standalone::ReplaceError,
+};
 use lockkeeper_core::{
     glob::matches_any_glob,
     image_name::{TaggedImageReference, is_same_image_reference, short_image_id},
@@ -128,6 +130,7 @@ impl<'a> Survey<'a> {
         client: &EngineClient,
     ) -> Result<Vec<ContainerGroup>, WorkloadError> {
         let mut all = list_containers(self.context, client).await?;
+        add_real_sources(&mut all);
         for own in self.lost.iter().filter(|container| container.engine == client.engine()) {
             if all.iter().all(|now| now.name != own.name) {
                 all.push(own.clone());
