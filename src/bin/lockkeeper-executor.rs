@@ -42,6 +42,8 @@ use tokio::signal::unix::{SignalKind, signal};
 const CONFIG_ROOT: &str = "/";
 /// The timeout for a call to systemd, logind or the bus.
 const DBUS_TIMEOUT: Duration = Duration::from_secs(60);
+/// A rollback must not wait for a bus or a logind that the update has broken.
+const INHIBITOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
     if let Err(error) = logging::init_logging() {
@@ -264,6 +266,10 @@ async fn run_package_transaction(
     direction: TransactionDirection,
 ) -> anyhow::Result<()> {
     let plan = &PlanId::parse(plan)?;
+    let inhibit = async {
+        Systemd::new(connect_system_bus().await.ok()?).inhibit_sleep("installing packages").await
+    };
+    let _awake = tokio::time::timeout(INHIBITOR_TIMEOUT, inhibit).await;
     match transaction::main(&system_path_layout(), plan, direction, package_manager_lock_timeout())
         .await?
     {

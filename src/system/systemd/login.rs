@@ -61,6 +61,11 @@ impl Systemd {
         evidence_from_reasons(self.list_inhibitors().await.map(|rows| describe_inhibitors(&rows)))
     }
 
+    /// Keeps the machine from being suspended while the result lives. Returns `None` if logind does not allow that.
+    pub async fn inhibit_sleep(&self, why: &str) -> Option<zbus::OwnedFd> {
+        self.logind_proxy().await.ok()?.inhibit("sleep", "lockkeeper", why, "block").await.ok()
+    }
+
     async fn list_inhibitors(&self) -> Result<Vec<InhibitorRow>, SystemdError> {
         match self.logind_proxy().await?.list_inhibitors().await {
             Err(_) if self.is_logind_absent().await => Ok(Vec::new()),

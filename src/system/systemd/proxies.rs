@@ -85,6 +85,7 @@ pub(crate) type UserRow = (u32, String, OwnedObjectPath);
 )]
 pub trait Login {
     fn list_inhibitors(&self) -> zbus::Result<Vec<InhibitorRow>>;
+    fn inhibit(&self, what: &str, who: &str, why: &str, mode: &str) -> zbus::Result<zbus::OwnedFd>;
     fn list_sessions(&self) -> zbus::Result<Vec<SessionRow>>;
     fn list_users(&self) -> zbus::Result<Vec<UserRow>>;
     fn reboot(&self, interactive: bool) -> zbus::Result<()>;

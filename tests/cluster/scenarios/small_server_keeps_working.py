@@ -110,6 +110,7 @@ def scenario(lab: Lab) -> None:
             missing_disk_prevents_the_reboot,
             stopped_rival_gives_the_port_back,
             dead_daemon_of_an_init_script_is_an_outage,
+            installation_keeps_the_machine_awake,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
         )
@@ -357,6 +358,12 @@ def dead_daemon_of_an_init_script_is_an_outage(server: Server) -> None:
         assert not server.is_healthy()
     finally:
         node.script("systemctl stop legacy; update-rc.d legacy remove")
+
+
+def installation_keeps_the_machine_awake(server: Server) -> None:
+    server.add_kernel("systemd-inhibit --list --what=sleep --no-legend > /run/lab-inhibitors", needs_reboot=False)
+    server.update()
+    assert "installing packages" in server.node.script("cat /run/lab-inhibitors")
 
 
 def hidden_processes_are_no_all_clear(server: Server) -> None:
