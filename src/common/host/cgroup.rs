@@ -23,7 +23,7 @@ fn parse_user_unit(text: &str) -> Option<&str> {
 }
 
 fn is_unit_with_processes(name: &str) -> bool {
-    [".service", ".scope"].iter().any(|kind| name.ends_with(kind))
+    [".service", ".scope", ".mount"].iter().any(|kind| name.ends_with(kind))
 }
 
 /// Like [`systemd_unit_of_process`], with the last part of the cgroup's path.
@@ -45,7 +45,7 @@ pub fn innermost_cgroups() -> io::Result<BTreeSet<String>> {
     Ok(names)
 }
 
-/// Returns the first service or scope in the cgroup path. Anything below it, such as a user's units
+/// Returns the first service, scope or mount in the cgroup path. Anything below it, such as a user's units
 /// or a service's own subgroups, is internal to that unit.
 ///
 /// With two hierarchies, systemd may use either. The one named `systemd` is preferred, but a
@@ -84,6 +84,7 @@ mod tests {
             ),
             ("0::/system.slice/db.service/init.scope\n", Some("db.service")),
             ("0::/system.slice/_cpu.service\n", Some("cpu.service")),
+            ("0::/system.slice/mnt-pool.mount\n", Some("mnt-pool.mount")),
             ("0::/user.slice\n", None),
             ("0::/\n", None),
             ("", None),

@@ -76,7 +76,7 @@ const UNITS_NEEDING_REBOOT: [(&str, &[&str]); 7] = [
     ),
     (
         "a restart would disconnect storage",
-        &["iscsid.service", "open-iscsi.service", "zfs-*", "drbd*", "dm-*"],
+        &["iscsid.service", "open-iscsi.service", "zfs-*", "drbd*", "dm-*", "*.mount"],
     ),
 ];
 
@@ -107,7 +107,7 @@ const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 5] = [
             "lockkeeper-undo-*.service",
         ],
     ),
-    ("systemd cannot restart it", &["*.scope", "*.slice", "*.mount", "*.swap", "*.socket"]),
+    ("systemd cannot restart it", &["*.scope", "*.slice", "*.swap", "*.socket"]),
 ];
 
 /// Returns whether the unit runs containers, machines, sessions or links, whose processes come and go with them.

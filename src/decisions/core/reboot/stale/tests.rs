@@ -95,6 +95,7 @@ fn action_is_chosen_by_unit_name() {
         ("ModemManager.service", Restart),
         ("multipathd.service", Restart),
         ("iscsid.service", Reboot),
+        ("mnt-pool.mount", Reboot),
         ("incus-agent.service", Leave),
         ("lxd-agent.service", Leave),
         ("mail.service", Reboot),
