@@ -9,6 +9,7 @@ use lockkeeper_workloads::{
     process::Process,
 };
 
+/// A paused or frozen guest does not count, because somebody wants it not to run.
 #[must_use]
 pub fn list_running_guests(processes: &[Process]) -> Vec<Guest> {
     let is_qemu = |pid_file: &Path| {
@@ -22,12 +23,23 @@ pub fn list_running_guests(processes: &[Process]) -> Vec<Guest> {
     };
     let of_libvirt = names_in("/run/libvirt/qemu").filter_map(|(file, path)| {
         let name = file.strip_suffix(".pid").filter(|_| is_qemu(&path))?;
-        Some(Guest::new(GuestManager::Libvirt, "/etc/libvirt/qemu", name))
+        let status = fs::read_to_string(path.with_extension("xml")).ok()?;
+        let networks =
+            status.split("<source network='").skip(1).filter_map(|rest| rest.split('\'').next());
+        let networks = networks.map(str::to_owned).collect();
+        let guest =
+            Guest { networks, ..Guest::new(GuestManager::Libvirt, "/etc/libvirt/qemu", name) };
+        (!status.contains("<domstatus state='paused'")).then_some(guest)
     });
     let of_incus = names_in("/run/incus")
         .filter(|(_, path)| is_qemu(&path.join("qemu.pid")))
         .map(|(name, _)| Guest::new(GuestManager::Incus, "/var/lib/incus/virtual-machines", &name));
-    let all = of_libvirt.chain(of_incus).chain(processes.iter().filter_map(Guest::monitored_by));
+    let containers = processes.iter().filter_map(Guest::monitored_by).filter(|guest| {
+        let freeze =
+            fs::read_to_string(format!("/sys/fs/cgroup/lxc.payload.{}/cgroup.freeze", guest.name));
+        !freeze.is_ok_and(|state| state.trim() == "1")
+    });
+    let all = of_libvirt.chain(of_incus).chain(containers);
     all.map(|guest| Guest { after_reboot: predict_comeback(&guest), ..guest }).collect()
 }
 

@@ -7,13 +7,15 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+from lab.failures import status_text
 from lab.fleet import Lab
 from lab.real_packages import RealPackages, with_fault
 from lab.single import SingleServer
+from lab.wait import until
 
 # Without a disk, a guest idles in its firmware.
 DOMAIN = """<domain type='qemu'><name>{}</name><memory unit='MiB'>32</memory><os><type arch='x86_64' machine='pc'>hvm</type></os>
-<devices><memballoon model='none'/></devices></domain>"""
+<devices><interface type='network'><source network='inner'/><rom enabled='no'/></interface><memballoon model='none'/></devices></domain>"""
 CONTAINER = """lxc.include = /usr/share/lxc/config/common.conf
 lxc.rootfs.path = dir:/root/image/rootfs
 lxc.net.0.type = empty
@@ -21,6 +23,7 @@ lxc.signal.halt = SIGUSR2
 lxc.apparmor.profile = unconfined
 """
 SETUP = """
+echo '<network><name>inner</name></network>' > /root/inner.xml; virsh net-define /root/inner.xml; virsh net-start inner
 virsh define /root/auto.xml; virsh autostart auto; virsh start auto
 virsh define /root/manual.xml; virsh start manual
 cd /root/image; mkdir -p rootfs/bin rootfs/sbin rootfs/proc rootfs/sys rootfs/dev
@@ -38,7 +41,7 @@ class Host(SingleServer):
         self.packages = RealPackages("guests", lab.say)
         lab.repo.pose_as_debian("trixie")
         super().__init__(lab, node := lab.node("host", "guests"))
-        for name in ("auto", "manual", "passing"):
+        for name in ("auto", "manual", "passing", "paused"):
             node.write(f"/root/{name}.xml", DOMAIN.format(name))
         node.write("/etc/libvirt/qemu.conf", 'security_driver = "none"\nremember_owner = 0\nmax_core = 0\n')
         node.write("/etc/default/libvirt-guests", "SHUTDOWN_TIMEOUT=1\nPARALLEL_SHUTDOWN=4\n")
@@ -64,13 +67,17 @@ def scenario(lab: Lab) -> None:
         incus_survives_its_rollback,
         installation_in_a_guest_is_awaited,
         migrated_guest_is_not_started,
+        guest_that_cannot_start_does_not_hold_the_slot,
         guests_of_a_cloud_are_left_down,
     )
 
 
 def guests_are_started_again(host: Host) -> None:
-    host.node.run("virsh", "create", "/root/passing.xml")
+    host.node.script("virsh create /root/passing.xml; virsh define /root/paused.xml; virsh start --paused paused")
+    host.node.script("cp -r /var/lib/lxc/box /var/lib/lxc/frozen; lxc-start frozen; lxc-freeze frozen")
+    host.node.script("timeout 5 sh -c 'until lxc-info -s frozen | grep -q FROZEN; do sleep 0.2; done'")
     rows = json.loads(host.node.rebootctl("workloads", "--json").stdout)["workloads"]
+    host.node.script("lxc-stop --kill frozen")
     assert {row["name"]: row["comes"] for row in rows if row["name"].startswith("guest ")} == {
         "guest auto (libvirt)": "by-itself",
         "guest manual (libvirt)": "started",
@@ -130,9 +137,21 @@ def migrated_guest_is_not_started(host: Host) -> None:
     host.await_incident("guest manual")
 
 
+def guest_that_cannot_start_does_not_hold_the_slot(host: Host) -> None:
+    """It fails with the old versions too, so the update is cleared."""
+    host.node.script("echo 'lxc.mount.entry = /gone mnt none bind,create=dir 0 0' >> /var/lib/lxc/box/config")
+    host.add_kernel()
+    last = host.offer()
+    try:
+        until("the cycle ends", lambda: host.node.state()["last"] != last, 400, 1, host.node.explain)
+        until("the status names the guest", lambda: "guest box (lxc) no longer runs" in status_text(host.node), 30, 1)
+    finally:
+        host.node.script("sed -i /gone/d /var/lib/lxc/box/config")
+
+
 def guests_of_a_cloud_are_left_down(host: Host) -> None:
     host.node.write("/etc/systemd/system/nova-compute.service", "[Service]\nExecStart=/bin/sleep infinity\n")
-    host.node.script("systemctl start nova-compute")
+    host.node.script("systemctl start nova-compute; virsh net-autostart inner")
     host.add_kernel()
     host.update(timeout=240)
     assert host.running() == {"auto"}, host.running()

@@ -43,6 +43,9 @@ pub struct Guest {
     /// It no longer ran when the reboot was requested.
     #[serde(default)]
     pub has_stopped: bool,
+    /// Its networks of libvirt. Debian's `default` has no autostart.
+    #[serde(default)]
+    pub networks: Vec<String>,
 }
 
 impl Guest {
@@ -55,6 +58,7 @@ impl Guest {
             directory,
             after_reboot: WorkloadAfterReboot::StartedByLockkeeper,
             has_stopped: false,
+            networks: Vec::new(),
         }
     }
 
@@ -114,6 +118,13 @@ impl Guest {
             }
             GuestManager::Lxd => ("/usr/bin/lxc", in_project),
         }
+    }
+
+    /// Returns the arguments of that program which start the guest's networks. They fail for one that runs.
+    pub fn network_start_arguments(&self) -> impl Iterator<Item = Vec<&str>> {
+        self.networks
+            .iter()
+            .map(|name| vec!["--connect", "qemu:///system", "net-start", "--network", name])
     }
 
     pub(crate) const fn describe_comeback(&self) -> &'static str {

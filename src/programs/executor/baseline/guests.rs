@@ -98,6 +98,13 @@ pub(super) async fn start(context: &ExecutorContext, guests: &[Guest]) {
             input: &[],
             limit: START_TIMEOUT,
         };
+        for arguments in guest.network_start_arguments() {
+            let _ = run_script_in_unit(
+                context.systemd.bus(),
+                &ScriptSpec { arguments: &arguments, ..spec },
+            )
+            .await;
+        }
         let error = match run_script_in_unit(context.systemd.bus(), &spec).await {
             Ok(ended) => ended.failure().map(|failure| format!("{program} {failure}")),
             Err(error) => Some(format_error_chain(&error)),

@@ -154,10 +154,9 @@ pub(crate) async fn verify_workloads_and_health_checks(
         let all = WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() };
         (all, BaselineReport::default(), Vec::new())
     };
-    let owners = baseline
-        .violations
-        .iter()
-        .map(|violation| violation.fact.owning_workload().map(str::to_owned));
+    let owners = baseline.violations.iter().map(|BaselineViolation { fact, .. }| {
+        fact.owning_workload().map(str::to_owned).or_else(|| fact.guest().map(ToString::to_string))
+    });
     let mut workloads: Option<BTreeSet<String>> =
         owners.chain(all.missing.iter().cloned().map(Some)).collect();
     all.missing.extend(baseline.violations.iter().map(|violation| violation.fact.name()));
@@ -260,12 +259,12 @@ pub(crate) async fn attribute_failures_to_packages(
         (report.suspects, report.suspect_packages) = found.direct_suspects().into_iter().unzip();
         report.details.dependencies = found.used.upgraded_dependencies(&found.plan);
     }
-    // What runs a user's workload is unknown, and a container depends only on its engine.
+    // The programs of a user's workload are unknown. A container depends only on its engine, and a guest has its own system.
     let is_changed = |name: &&String| {
         let is_tied = if name.starts_with("container ") {
             !report.suspects.is_empty()
         } else {
-            !is_system_unit(name)
+            !is_system_unit(name) && !name.starts_with("guest ")
         };
         found.is_none() || is_tied || changed.contains(*name)
     };
