@@ -29,6 +29,7 @@ forward-zone:
   forward-addr: {HOST}
 """
 NAT = "POSTROUTING -s 10.8.0.0/24 -j MASQUERADE"
+NFT_FORWARD = "add rule ip own pre tcp dport 8080 dnat to 10.9.0.2:80"
 NFT_NAT = "add rule ip vpn out ip saddr 10.9.0.0/24 masquerade"
 WEB = """[Unit]
 After={after}
@@ -159,6 +160,7 @@ def unsaved_nat_is_missed_after_a_reboot(server: Server) -> None:
     for command, name in (
         (f"iptables -t nat -A {NAT}", "firewall nat 10.8.0.0/24"),
         (f"nft 'add table ip vpn; add chain ip vpn out {{ type nat hook postrouting priority 100; }}; {NFT_NAT}'", "firewall nat 10.9.0.0/24"),
+        (f"nft 'add table ip own; add chain ip own pre {{ type nat hook prerouting priority -100; }}; {NFT_FORWARD}'", "firewall nat port 8080"),
     ):
         server.node.script(command)
         assert name in server.facts()

@@ -47,7 +47,7 @@ impl Rules {
     }
 }
 
-/// Returns whether this name from the functions below is a rule for source NAT, and not a table.
+/// Returns whether this name from the functions below is a rule for NAT, and not a table.
 #[must_use]
 pub fn is_nat(name: &str) -> bool {
     name.starts_with("nat ")
@@ -61,6 +61,9 @@ fn nat_name(source: Option<&str>) -> String {
 /// chains of their own.
 fn nat_of_iptables(words: &[&str]) -> Option<String> {
     let after = |option| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
+    if words[1] == "PREROUTING" && after("-j") == Some("DNAT") {
+        return Some(format!("nat port {}", after("--dport")?));
+    }
     let excludes = |option| words.windows(2).any(|pair| pair == ["!", option]);
     let is_of_engine = excludes("-o")
         || words.contains(&"-p")
@@ -73,6 +76,10 @@ fn nat_of_iptables(words: &[&str]) -> Option<String> {
 
 fn nat_of_nftables(statements: &[Value]) -> Option<String> {
     let matches = || statements.iter().map(|statement| &statement["match"]);
+    if statements.iter().any(|one| one.get("dnat").is_some()) {
+        let port = matches().find(|one| one["left"]["payload"]["field"] == "dport")?;
+        return Some(format!("nat port {}", port["right"].as_u64()?));
+    }
     let is_of_engine = matches().filter(|one| one["op"] == "!=").any(|one| {
         one["left"]["meta"]["key"] == "oifname" || one["left"]["payload"]["field"] == "daddr"
     });
@@ -133,8 +140,9 @@ pub fn tables_of_nftables(json: &str) -> BTreeSet<String> {
                 if chain["policy"] == "drop" { DROP.to_owned() } else { chain_of(&chain["name"]) };
             rules.add(&table_of(chain), INPUT, &target);
         }
-        // `POSTROUTING` belongs to iptables, which prints it better.
-        if chain["hook"] == "postrouting" && chain["name"] != "POSTROUTING" {
+        // A chain with the hook's name in capitals belongs to iptables, which prints it better.
+        let hook = text(&chain["hook"]);
+        if hook.ends_with("routing") && chain["name"] != hook.to_uppercase() {
             nat_chains.insert((table_of(chain), text(&chain["name"])));
         }
         let Some(statements) = rule["expr"].as_array() else { continue };
@@ -243,10 +251,14 @@ mod tests {
     #[test]
     fn only_an_administrators_source_nat_counts() {
         let saved = "*nat\n-A POSTROUTING -s 10.8.0.0/24 -o eth0 -j MASQUERADE\n-A POSTROUTING -j SNAT --to-source 192.0.2.1\n\
+            -A PREROUTING -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.0.3.10:80\n\
             -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE\n-A LIBVIRT_PRT -s 192.168.122.0/24 -j MASQUERADE\n\
             -A POSTROUTING -s 10.0.3.0/24 ! -d 10.0.3.0/24 -j MASQUERADE\n\
             -A POSTROUTING -s 172.17.0.2/32 -d 172.17.0.2/32 -p tcp -m tcp --dport 80 -j MASQUERADE\n";
-        assert_eq!(Vec::from_iter(tables_of_iptables("ip", saved)), ["nat 10.8.0.0/24", "nat all"]);
+        assert_eq!(
+            Vec::from_iter(tables_of_iptables("ip", saved)),
+            ["nat 10.8.0.0/24", "nat all", "nat port 8080"]
+        );
         let rule = |chain, addr| {
             let source = json!({"op": "==", "left": {"payload": {"field": "saddr"}}, "right": {"prefix": {"addr": addr, "len": 24}}});
             json!({"rule": {"family": "ip", "table": "own", "chain": chain, "expr": [{"match": source}, {"masquerade": null}]}})

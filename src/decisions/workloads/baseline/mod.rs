@@ -258,7 +258,7 @@ impl fmt::Display for BaselineFact {
             }
             Self::Program(_) | Self::Guest(_) => f.write_str("it runs"),
             Self::Firewall { table, .. } if firewall::is_nat(table) => {
-                f.write_str("it is a part of the source NAT")
+                f.write_str("it is a part of the NAT")
             }
             Self::Firewall { .. } => f.write_str("it drops incoming packets"),
             Self::Unknown => f.write_str("a later version of lockkeeper has recorded it"),
