@@ -3,12 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    time::Duration,
 };
 
-use lockkeeper_host::config_lines::read_lines_without_comments;
+use lockkeeper_host::{command::HostCommand, config_lines::read_lines_without_comments};
 
 use crate::loader::{library_dirs, preload_error};
 
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 const PAM_FILES: [&str; 6] = [
     "etc/pam.d/sshd",
     "etc/pam.d/sudo",
@@ -18,7 +20,7 @@ const PAM_FILES: [&str; 6] = [
     "etc/pam.d/common-session",
 ];
 
-/// Returns the loader's error for each such module that logins need.
+/// Returns the loader's error for each such module that logins need, and the accounts that are unknown.
 pub async fn find_broken_modules(root: &Path) -> BTreeMap<String, String> {
     let mut names = needed_pam_modules(&read_lines_without_comments(root, &PAM_FILES));
     names.extend(needed_nss_modules(&read_lines_without_comments(root, &["etc/nsswitch.conf"])));
@@ -30,7 +32,24 @@ pub async fn find_broken_modules(root: &Path) -> BTreeMap<String, String> {
         };
         broken.extend(error.map(|error| (name.trim_start_matches("security/").to_owned(), error)));
     }
+    broken.extend(find_homes_without_account(root).await);
     broken
+}
+
+/// A directory service may stop resolving its users although its module loads. That shows without a password.
+async fn find_homes_without_account(root: &Path) -> Vec<(String, String)> {
+    let find = HostCommand::new("find").arg(root.join("home")).args([
+        "-mindepth",
+        "1",
+        "-maxdepth",
+        "1",
+        "-nouser",
+    ]);
+    let homes = find.with_timeout(LOOKUP_TIMEOUT).output().await.unwrap_or_default();
+    homes
+        .lines()
+        .map(|home| (format!("the account of {home}"), "no user has its id".to_owned()))
+        .collect()
 }
 
 /// Leaves out the modules whose absence a login survives (pam.conf(5)).

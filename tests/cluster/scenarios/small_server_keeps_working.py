@@ -101,6 +101,7 @@ def scenario(lab: Lab) -> None:
             silent_mail_server_is_rolled_back,
             broken_helper_or_plugin_is_rolled_back,
             broken_login_module_is_rolled_back,
+            lost_directory_accounts_are_rolled_back,
             broken_resolver_is_rolled_back,
             reverted_update_is_reported,
             bypassed_quarantine_is_reported,
@@ -206,6 +207,17 @@ def broken_login_module_is_rolled_back(server: Server) -> None:
     server.add_broken("libpam-modules", module)
     assert "logins need pam_unix.so" in (reason := server.update("rolled-back")), reason
     server.node.script("su -c true nobody -s /bin/sh")
+
+
+def lost_directory_accounts_are_rolled_back(server: Server) -> None:
+    """systemd's user records stand in for LDAP."""
+    node = server.node
+    node.write("/etc/userdb/alice.user", '{"userName": "alice", "uid": 2001, "gid": 100}')
+    node.script("ln -s alice.user /etc/userdb/2001.user; sed -i '/^passwd:/s/:.*/: files systemd/' /etc/nsswitch.conf")
+    node.script("install -d -o alice /home/alice")
+    server.add_kernel("sed -i '/^passwd:/s/ systemd//' /etc/nsswitch.conf", needs_reboot=False)
+    assert "the account of /home/alice" in (reason := server.update("rolled-back")), reason
+    node.script("getent passwd alice")
 
 
 def broken_resolver_is_rolled_back(server: Server) -> None:
