@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use lockkeeper_core::text::{DurationPrecision, format_duration};
+use lockkeeper_core::text::{DurationPrecision, format_duration, mask_secrets};
 use serde_json::Value;
 use toml::de::DeValue;
 
@@ -63,8 +63,10 @@ impl<T: ToConfigValue> ValueType<T> {
 pub(crate) trait Parser<T>: Fn(&str) -> Result<T, ValueProblem> + 'static {}
 impl<T, F: Fn(&str) -> Result<T, ValueProblem> + 'static> Parser<T> for F {}
 
-/// Returns the problem `"TEXT" PROBLEM; HELP`.
+/// Returns the problem `"TEXT" PROBLEM; HELP`, without passwords: `rebootctl status` shows it to every user.
 pub(crate) fn invalid(text: &str, problem: &str, help: &str) -> ValueProblem {
+    // Without an `@`, a mistyped port would be taken for a password.
+    let text = if text.contains('@') { mask_secrets(text) } else { text.to_owned() };
     (format!("{text:?} {problem}"), Some(help.to_owned()))
 }
 

@@ -642,6 +642,8 @@ fn fleet_lock_requires_a_valid_url_and_a_single_group() {
         let expected = format!("2:7: fleet_lock.url: \"{bad}\" {problem}; ");
         assert!(found.starts_with(&expected), "{found}");
     }
+    let proxy = joined_errors("[notify]\nproxy = \"http://svc:hunter2@proxy:3128\"");
+    assert!(proxy.contains("\"http://svc:***@proxy:3128\" must not"), "{proxy}");
     let token = joined_errors("[fleet_lock]\ntoken_file = \"token\"");
     assert!(token.contains("\"token\" is not an absolute path"), "{token}");
 }
