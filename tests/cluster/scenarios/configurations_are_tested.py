@@ -71,7 +71,9 @@ def postfix(node: Node) -> Daemon:
 
 def exim(_: Node) -> Daemon:
     add = "echo '{}' >> /etc/exim4/exim4.conf.template".format
-    return Daemon("exim4.service", {"sed -i '1i message_size_limt = 50M' /etc/exim4/exim4.conf.template": "message_size_limt"}, (add("# note"),))
+    return Daemon(
+        "exim4.service", {"sed -i '1i message_size_limt = 50M' /etc/exim4/exim4.conf.template": "message_size_limt"}, (add("# note"),)
+    )
 
 
 def dovecot(_: Node) -> Daemon:

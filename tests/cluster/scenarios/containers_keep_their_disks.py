@@ -48,7 +48,9 @@ def scenario(lab: Lab) -> None:
     node.script(SET_UP)
     server = SingleServer(lab, node)
     server.init()
-    server.run(late_disk, late_disk_by_other_paths, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system, silent_site)
+    server.run(
+        late_disk, late_disk_by_other_paths, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system, silent_site
+    )
 
 
 @contextlib.contextmanager

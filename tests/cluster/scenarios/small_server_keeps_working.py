@@ -121,7 +121,10 @@ def scenario(lab: Lab) -> None:
 def application_that_never_starts_is_an_outage(server: Server) -> None:
     """This must be the first case: only a machine that has had no update is new."""
     node = server.node
-    node.write("/etc/systemd/system/app.service", "[Service]\nExecStartPre=/bin/false\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n")
+    node.write(
+        "/etc/systemd/system/app.service",
+        "[Service]\nExecStartPre=/bin/false\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n",
+    )
     node.script("systemctl enable -q --now app || true")
     try:
         until("the status names it", lambda: "app.service" in status_text(node), 30, 1, lambda: status_text(node))
@@ -160,8 +163,14 @@ def nftables_leaves_other_rules(server: Server) -> None:
 def unsaved_nat_is_missed_after_a_reboot(server: Server) -> None:
     for command, name in (
         (f"iptables -t nat -A {NAT}", "firewall nat 10.8.0.0/24"),
-        (f"nft 'add table ip vpn; add chain ip vpn out {{ type nat hook postrouting priority 100; }}; {NFT_NAT}'", "firewall nat 10.9.0.0/24"),
-        (f"nft 'add table ip own; add chain ip own pre {{ type nat hook prerouting priority -100; }}; {NFT_FORWARD}'", "firewall nat port 8080"),
+        (
+            f"nft 'add table ip vpn; add chain ip vpn out {{ type nat hook postrouting priority 100; }}; {NFT_NAT}'",
+            "firewall nat 10.9.0.0/24",
+        ),
+        (
+            f"nft 'add table ip own; add chain ip own pre {{ type nat hook prerouting priority -100; }}; {NFT_FORWARD}'",
+            "firewall nat port 8080",
+        ),
     ):
         server.node.script(command)
         assert name in server.facts()
