@@ -21,12 +21,11 @@ pub enum GuestManager {
 }
 
 impl GuestManager {
-    /// Returns the services whose restart shuts the guests down, as an update of Incus does.
+    /// Returns the services that shut the guests down when the manager's package is updated.
     #[must_use]
     pub const fn stopping_services(self) -> &'static [&'static str] {
         match self {
-            Self::Libvirt => &["libvirt-guests.service"],
-            Self::Lxc => &["lxc.service"],
+            Self::Libvirt | Self::Lxc => &[],
             Self::Incus => &["incus-startup.service"],
             Self::Lxd => &["lxd-containers.service", "snap.lxd.daemon.service"],
         }
@@ -40,9 +39,9 @@ pub struct Guest {
     /// The directory in which the manager defines its guests.
     pub directory: String,
     pub after_reboot: WorkloadAfterReboot,
-    /// It no longer ran when the reboot was requested.
+    /// It still ran when lockkeeper requested the reboot, so it has not been migrated.
     #[serde(default)]
-    pub has_stopped: bool,
+    pub ran_until_reboot: bool,
     /// Its networks of libvirt. Debian's `default` has no autostart.
     #[serde(default)]
     pub networks: Vec<String>,
@@ -57,7 +56,7 @@ impl Guest {
             name,
             directory,
             after_reboot: WorkloadAfterReboot::StartedByLockkeeper,
-            has_stopped: false,
+            ran_until_reboot: false,
             networks: Vec::new(),
         }
     }
@@ -92,11 +91,10 @@ impl Guest {
     /// Returns whether lockkeeper starts it after a reboot if nothing else has, and requires it to run.
     #[must_use]
     pub const fn is_restored(&self) -> bool {
-        !self.has_stopped
-            && matches!(
-                self.after_reboot,
-                WorkloadAfterReboot::ByItself | WorkloadAfterReboot::StartedByLockkeeper
-            )
+        matches!(
+            self.after_reboot,
+            WorkloadAfterReboot::ByItself | WorkloadAfterReboot::StartedByLockkeeper
+        )
     }
 
     /// Returns the program that starts the guest, and its arguments.

@@ -212,7 +212,9 @@ impl BaselineComparison<'_> {
         match guest.after_reboot {
             _ if guest.is_among(&self.now.running_guests) => BaselineFactStatus::Holds,
             WorkloadAfterReboot::LeftDown => BaselineFactStatus::Undecided,
-            WorkloadAfterReboot::Lost if !self.now.has_rebooted => BaselineFactStatus::Undecided,
+            WorkloadAfterReboot::Lost if !(self.now.has_rebooted && guest.ran_until_reboot) => {
+                BaselineFactStatus::Undecided
+            }
             // It was deleted, or was ephemeral.
             WorkloadAfterReboot::ByItself | WorkloadAfterReboot::StartedByLockkeeper
                 if guest.is_among(&self.now.undefined_guests) =>
@@ -252,10 +254,13 @@ impl BaselineComparison<'_> {
         };
         match fact {
             BaselineFact::Program(program) => program.comeback != Comeback::Required,
-            // If nothing else has stopped it, its user may have.
+            // Unless the reboot or its manager has stopped it, it may be meant to stay off, or run elsewhere.
             BaselineFact::Guest(guest) => {
-                let was_stopped =
-                    self.now.has_rebooted || self.now.stopped_managers.contains(&guest.manager);
+                let was_stopped = if self.now.has_rebooted {
+                    guest.ran_until_reboot
+                } else {
+                    self.now.stopped_managers.contains(&guest.manager)
+                };
                 !(was_stopped && guest.is_restored())
             }
             // A VPN or a failover may remove its NAT at any time.

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
-use lockkeeper_host::clock;
+use lockkeeper_host::{clock, processes::list_processes};
 use lockkeeper_inspect::guests::{is_defined, list_running_guests};
 use lockkeeper_systemd::scripts::{ScriptSpec, run_script_in_unit};
 use lockkeeper_workloads::{
@@ -20,7 +20,7 @@ use lockkeeper_workloads::{
 use tokio::time::Instant;
 use tracing::info;
 
-use crate::context::ExecutorContext;
+use crate::{context::ExecutorContext, error::WorkloadError, workloads::record_file};
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The agent is waiting to check the machine's health. The other guests are started after that.
@@ -68,16 +68,26 @@ pub(super) async fn measure(
     }
 }
 
-/// A guest that has stopped before the reboot may have been migrated. It is only reported if it stays away.
-pub(crate) fn give_up_stopped(record: &mut WorkloadRecord, processes: &[Process]) {
-    let running = list_running_guests(processes);
-    record.baseline.retain_mut(|fact| match fact {
-        BaselineFact::Guest(guest) if !guest.is_among(&running) => {
-            guest.has_stopped = true;
-            guest.after_reboot != WorkloadAfterReboot::Lost
+/// Notes which guests the reboot that is about to be requested will stop. Only those are started after it.
+pub(crate) async fn note_running_until_reboot(
+    context: &ExecutorContext,
+) -> Result<(), WorkloadError> {
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
+    // At a rollback's reboot, the guests are down because of the update.
+    if record.baseline.iter().all(|fact| fact.guest().is_none())
+        || record.boot_id != context.systemd.current_boot_id().await?.0
+    {
+        return Ok(());
+    }
+    let running = list_running_guests(&list_processes().map_err(WorkloadError::Processes)?);
+    record_file::edit_workload_record(context, |mut record| {
+        for fact in &mut record.baseline {
+            if let BaselineFact::Guest(guest) = fact {
+                guest.ran_until_reboot = guest.is_among(&running);
+            }
         }
-        _ => true,
-    });
+        record
+    })
 }
 
 /// Starts those of `guests` whose next attempt is due.

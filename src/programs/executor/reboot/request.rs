@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::{evidence, kernel_trial, kexec, soft};
 use crate::{
+    baseline::guests,
     context::ExecutorContext,
     error::WorkloadError,
     packages::{earlier, unfinished},
@@ -50,6 +51,9 @@ pub async fn reboot_if_boot_id_is_current(
     kernel_trial::intended::remember(&context.layout, evidence::reboot_evidence(&context.layout))
         .await?;
     record::refresh_workload_record(context, record::StepAfterRecordRefresh::Reboot).await;
+    if let Err(error) = guests::note_running_until_reboot(context).await {
+        warn!("guests without autostart will stay off: {}", format_error_chain(&error));
+    }
     Ok(match request_reboot(context, by_hand).await? {
         LogindRebootResponse::Accepted => {
             info!("logind accepted the reboot");

@@ -108,9 +108,6 @@ pub(crate) async fn refresh_workload_record(
                 program.runs_in(&now) || !program.may_have_finished(&now, taken)
             })
         });
-        if next_step == StepAfterRecordRefresh::Reboot {
-            baseline::guests::give_up_stopped(&mut record, &now);
-        }
         state_file::write_state_file(
             &context.record_file,
             &build_refreshed_workload_record(context, record, next_step).await?,

@@ -24,7 +24,7 @@ pub(crate) fn load_workload_record(
 }
 
 /// Replaces the stored record, if there is one, by what `change` makes of it.
-pub(super) fn edit_workload_record(
+pub(crate) fn edit_workload_record(
     context: &ExecutorContext,
     change: impl FnOnce(WorkloadRecord) -> WorkloadRecord,
 ) -> Result<(), WorkloadError> {
