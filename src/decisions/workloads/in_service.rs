@@ -156,12 +156,6 @@ pub fn status_of_unit(
         Some(WorkloadStatus::Failed(why))
     } else if unit.has_load_error() && unit.active == "inactive" {
         Some(WorkloadStatus::Failed(unit.describe_load_error()))
-    } else if unit.sub == "exited"
-        && unit.file.starts_with("/etc/init.d/")
-        && !unit.is_manual_remain_after_exit()
-    {
-        // Such a unit stays active without its daemon. A script that starts none has never counted as working.
-        Some(WorkloadStatus::Failed(format!("{} is active, but its daemon has ended", unit.name)))
     } else if unit.has_timer() {
         // Some jobs have `Restart=always` too, so it is expected only once it has outlasted a job.
         let is_old = unit.since.is_some_and(|since| now.duration_since(since) >= MAX_WAIT_FOR_JOB);

@@ -32,7 +32,12 @@ pub fn find_failing_services(
 ) -> BTreeMap<String, String> {
     let is_watched = |unit: &&SystemdUnit| match record.unit(&unit.name) {
         Some(recorded) => recorded.restore == RestoreMode::Required && !recorded.in_restart_loop,
-        None => is_daemon(unit) && !record.failing.contains(&unit.name) && !was_idle(unit, record),
+        None => {
+            is_daemon(unit)
+                && !unit.is_init_script_without_daemon()
+                && !record.failing.contains(&unit.name)
+                && !was_idle(unit, record)
+        }
     };
     let describe = |unit: &SystemdUnit| {
         Some((unit.name.clone(), describe_failure(unit, events, (confirmed, now))?))
@@ -59,6 +64,10 @@ pub(crate) fn describe_failure(
         // It stays failed when a person masks or deletes it.
         _ if matches!(unit.load.as_str(), "masked" | "not-found") => return None,
         _ if unit.active == "failed" => describe_unit_failure(unit),
+        // The callers count this only for a service that has been seen with a process.
+        _ if unit.is_init_script_without_daemon() => {
+            format!("{} is active, but its daemon has ended", unit.name)
+        }
         count @ FAILURES_OF_LOOP.. => {
             format!("{} has failed {count} times in {} minutes", unit.name, LOOP_WINDOW.as_mins())
         }
@@ -114,7 +123,7 @@ fn failure_times(
 pub fn has_failed_by_itself(
     unit: &SystemdUnit,
     events: &[WorkloadEvent],
-    (confirmed, latest): (Timestamp, Timestamp),
+    (confirmed, latest, now): (Timestamp, Timestamp, Timestamp),
 ) -> bool {
     let mut starts = 0;
     for event in events.iter().filter(|event| event.name == unit.name && event.at > confirmed) {
@@ -130,7 +139,9 @@ pub fn has_failed_by_itself(
     }
     let is_soon = |at: Timestamp| at.duration_since(confirmed) <= AUTOMATIC_ROLLBACK_PERIOD;
     // One crash that systemd has made up for says nothing about a failure on the next day.
-    starts <= unit.restarts && failure_times(unit, events, confirmed).last().is_some_and(is_soon)
+    let failed = failure_times(unit, events, confirmed).last();
+    starts <= unit.restarts
+        && failed.or(unit.is_init_script_without_daemon().then_some(now)).is_some_and(is_soon)
 }
 
 #[cfg(test)]
@@ -167,7 +178,7 @@ mod tests {
             let unit = SystemdUnit { restarts, ..running_service("web.service") };
             let events = web_service_events(events);
             assert_eq!(
-                has_failed_by_itself(&unit, &events, (at(60), at(90))),
+                has_failed_by_itself(&unit, &events, (at(60), at(90), at(4000))),
                 expected,
                 "{events:?}"
             );

@@ -139,7 +139,7 @@ impl SystemdUnit {
     /// Returns whether the service was started by hand and remains active after its command exited,
     /// like a tunnel, a firewall or a Compose project. Such services are left to systemd if the
     /// boot or a device starts them.
-    pub(crate) fn is_manual_remain_after_exit(&self) -> bool {
+    fn is_manual_remain_after_exit(&self) -> bool {
         let by_hand = self.wanted_by.is_empty() && self.triggered_by.is_empty();
         let with_device = self.requires.iter().any(|name| name.ends_with(".device"));
         self.sub == "exited" && by_hand && !with_device
@@ -175,6 +175,13 @@ impl SystemdUnit {
         (self.active == "failed" || self.is_awaiting_restart())
             && self.is_workload()
             && self.is_required()
+    }
+
+    /// Returns whether this is an init script without a process. systemd keeps it active when its daemon dies.
+    pub(crate) fn is_init_script_without_daemon(&self) -> bool {
+        self.sub == "exited"
+            && self.file.starts_with("/etc/init.d/")
+            && !self.is_manual_remain_after_exit()
     }
 
     pub(crate) fn has_timer(&self) -> bool {

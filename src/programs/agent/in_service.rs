@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use jiff::Timestamp;
 use lockkeeper_api::executor::ExecutorProxy;
 use lockkeeper_core::{cycle::service::ServiceReport, error::format_error_chain};
 use lockkeeper_fleet::outage::OutageKind;
@@ -53,8 +54,10 @@ struct UnitSigns {
     restarts: BTreeMap<String, u32>,
     /// The services that have ever been seen running; for a template, its name.
     started: BTreeSet<String>,
-    /// Those of them that are active without a process, as an init script is after its daemon has died.
+    /// The services that are active without a process, as an init script is after its daemon has died.
     exited: Vec<String>,
+    /// A cycle may have started a service that is down again by the next poll.
+    last_cycle: Option<Timestamp>,
 }
 
 /// Looks at the services whenever systemd's failures or the settings change, and now and then while anything is wrong.
@@ -95,10 +98,11 @@ pub(super) async fn watch_services(
                 signs.started.extend(
                     running.iter().filter_map(|name| name.split('@').next()).map(str::to_owned),
                 );
-                signs.exited = list(&["exited"]).await;
-                signs.exited.retain(|name| signs.started.contains(name));
-                signs.exited.sort();
             }
+            signs.exited = list(&["exited"]).await;
+            signs.exited.retain(|name| !name.starts_with("lockkeeper") && !name.contains('@'));
+            signs.exited.sort();
+            signs.last_cycle = snapshots.borrow().state.last.as_ref().map(|last| last.at);
             if poll == 0 {
                 signs.restarts = systemd.auto_restart_counts().await.unwrap_or_default();
             }

@@ -112,6 +112,7 @@ def scenario(lab: Lab) -> None:
             missing_disk_prevents_the_reboot,
             stopped_rival_gives_the_port_back,
             dead_daemon_of_an_init_script_is_an_outage,
+            crash_of_an_updated_init_script_is_rolled_back,
             installation_keeps_the_machine_awake,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
@@ -381,6 +382,20 @@ def dead_daemon_of_an_init_script_is_an_outage(server: Server) -> None:
         assert not server.is_healthy()
     finally:
         node.script("systemctl stop legacy; update-rc.d legacy remove")
+
+
+def crash_of_an_updated_init_script_is_rolled_back(server: Server) -> None:
+    node = server.node
+    postinst = "chmod +x /etc/init.d/legacy; update-rc.d legacy defaults; systemctl daemon-reload; systemctl restart legacy"
+    node.script("rm -f /etc/init.d/legacy")
+    server.lab.repo.configuration("lab-legacy", "1.0", {"/etc/init.d/legacy": INIT_SCRIPT}, postinst)
+    server.install("lab-legacy")
+    server.lab.repo.configuration("lab-legacy", "2.0", {"/etc/init.d/legacy": f"{INIT_SCRIPT}# new\n"}, postinst)
+    server.update()
+    last = node.state()["last"]
+    node.script("systemctl kill legacy")
+    assert "its daemon has ended" in (reason := server.await_end(last, "rolled-back")), reason
+    assert node.processes("legacy.service") and server.quarantine(), status_text(node)
 
 
 def installation_keeps_the_machine_awake(server: Server) -> None:

@@ -66,6 +66,10 @@ pub(super) async fn report_late_failure(
         names.extend(or_dbus_failed_error(systemd.auto_restart_counts().await)?.into_keys());
         names.extend(or_dbus_failed_error(systemd.failing_units().await)?.into_keys());
     }
+    let recorded = all.iter().flat_map(|confirmed| &confirmed.record.units);
+    names.extend(
+        recorded.filter(|unit| unit.file.starts_with("/etc/init.d/")).map(|unit| unit.name.clone()),
+    );
     names.retain(|name| !matches_any_glob(&context.ignore, name));
     let units = or_dbus_failed_error(systemd.read_units(&names).await)?;
     let events =
@@ -82,8 +86,9 @@ pub(super) async fn report_late_failure(
             });
             let cause = match &edited {
                 Some(_) => LikelyCause::Configuration,
-                None if unit
-                    .is_some_and(|unit| has_failed_by_itself(unit, &events, (*at, latest))) =>
+                None if unit.is_some_and(|unit| {
+                    has_failed_by_itself(unit, &events, (*at, latest, now))
+                }) =>
                 {
                     LikelyCause::Update
                 }
