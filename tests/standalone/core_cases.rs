@@ -744,3 +744,11 @@ fn waiting_installation_is_not_labelled_as_a_reboot() {
     let code = &explanation.find(VerdictCode::RebootRequested).unwrap().code;
     assert_eq!(lockkeeper_fleet::wording::label_verdict(code).1, "a request is waiting");
 }
+
+#[test]
+fn apply_after_a_failed_download_names_it() {
+    let mut state = idle_state(now(NIGHT, 0));
+    state.preparation.problem = Some(Verdict::new(VerdictCode::StageFailed, "staging failed: 403"));
+    let asked = step(&state, &policy("web-1"), now(NIGHT, 0), Event::Admin(AdminRequest::Apply));
+    assert_eq!(asked.ignored.as_deref(), Some("nothing is staged: staging failed: 403"));
+}

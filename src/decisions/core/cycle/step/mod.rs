@@ -219,7 +219,12 @@ impl<'a> StateMachine<'a> {
             AdminRequest::Apply if !gate::has_work_to_apply(&self.state, self.policy) => {
                 let is_deferred =
                     self.state.reboot_since.is_some() && self.state.reboot_deferral.is_some();
-                self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY });
+                let why = match &self.state.preparation.problem {
+                    Some(problem) => format!("nothing is staged: {}", problem.text),
+                    None if is_deferred => ONLY_REBOOT_LEFT.to_owned(),
+                    None => NOTHING_TO_APPLY.to_owned(),
+                };
+                self.ignore_event(&why);
             }
             AdminRequest::Apply => {
                 self.state.immediate_apply_since = Some(self.now.wall);
