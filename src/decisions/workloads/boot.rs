@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{
     container::engine_starts_at_boot,
+    owner::WorkloadAfterReboot,
     record::{
         ContainerEngine, RecordedContainer, RecordedUnit, RestartPolicy, SystemdUnit, Units,
         WorkloadRecord,
@@ -25,35 +25,6 @@ fn has_volatile_unit_file(unit: &RecordedUnit) -> bool {
 
 /// The unit that starts Podman containers with the restart policy `always` at boot.
 pub const PODMAN_RESTART_UNIT: &str = "podman-restart.service";
-
-/// Whether and how a workload comes back after a reboot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum WorkloadAfterReboot {
-    /// systemd or the container engine starts the workload. lockkeeper starts it only if they fail
-    /// to.
-    ByItself,
-    /// Only lockkeeper starts the workload again.
-    #[serde(rename = "started")]
-    StartedByLockkeeper,
-    /// The workload stays down, because it is configured that way or lockkeeper must not start it.
-    LeftDown,
-    /// Nothing can start the workload again after a reboot.
-    Lost,
-}
-
-impl WorkloadAfterReboot {
-    /// Returns the text for the "comes back" column of `rebootctl workloads`.
-    #[must_use]
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::ByItself => "by itself",
-            Self::StartedByLockkeeper => "lockkeeper",
-            Self::LeftDown => "left down",
-            Self::Lost => "LOST",
-        }
-    }
-}
 
 /// A snapshot of systemd's dependency graph, used to predict which units start at boot.
 #[derive(Clone, Debug, Default)]

@@ -6,8 +6,8 @@ use lockkeeper_core::glob::matches_any_glob;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::{BootDependencyGraph, WorkloadAfterReboot},
-    owner::{WorkloadOwner, WorkloadStarter},
+    boot::BootDependencyGraph,
+    owner::{WorkloadAfterReboot, WorkloadOwner, WorkloadStarter},
     record::WorkloadRecord,
     restore_policy::RestoreMode,
     unit::SystemdUnit,

@@ -5,8 +5,8 @@ use lockkeeper_core::glob::matches_glob;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::{BootDependencyGraph, GuestMachine, WorkloadAfterReboot},
-    owner::{WorkloadOwner, WorkloadStarter},
+    boot::{BootDependencyGraph, GuestMachine},
+    owner::{WorkloadAfterReboot, WorkloadOwner, WorkloadStarter},
     record::WorkloadRecord,
     restore_policy::RestoreMode,
     risk,

@@ -99,6 +99,35 @@ impl WorkloadStarter {
     }
 }
 
+/// Whether and how a workload comes back after a reboot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WorkloadAfterReboot {
+    /// systemd or the container engine starts the workload. lockkeeper starts it only if they fail
+    /// to.
+    ByItself,
+    /// Only lockkeeper starts the workload again.
+    #[serde(rename = "started")]
+    StartedByLockkeeper,
+    /// The workload stays down, because it is configured that way or lockkeeper must not start it.
+    LeftDown,
+    /// Nothing can start the workload again after a reboot.
+    Lost,
+}
+
+impl WorkloadAfterReboot {
+    /// Returns the text for the "comes back" column of `rebootctl workloads`.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::ByItself => "by itself",
+            Self::StartedByLockkeeper => "lockkeeper",
+            Self::LeftDown => "left down",
+            Self::Lost => "LOST",
+        }
+    }
+}
+
 /// Prefixes of container label names that identify an orchestrator or a CI runner.
 const STARTER_LABEL_PREFIXES: [(&str, WorkloadStarter); 8] = [
     ("com.docker.swarm.task", WorkloadStarter::Swarm),

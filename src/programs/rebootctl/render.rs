@@ -16,7 +16,8 @@ use lockkeeper_core::{
 };
 use lockkeeper_doctor::{DoctorFinding, FindingSeverity};
 use lockkeeper_workloads::{
-    boot::WorkloadAfterReboot, outlook::RebootOutlook, owner::WorkloadOwner,
+    outlook::RebootOutlook,
+    owner::{WorkloadAfterReboot, WorkloadOwner},
 };
 
 /// Formats a lock exactly as `locksmithctl status` does.

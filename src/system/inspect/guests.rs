@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use lockkeeper_host::config_lines::read_lines_without_comments;
 use lockkeeper_workloads::{
     baseline::guest::{Guest, GuestManager},
-    boot::WorkloadAfterReboot,
+    owner::WorkloadAfterReboot,
     process::Process,
 };
 

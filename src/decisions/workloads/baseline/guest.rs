@@ -5,7 +5,7 @@ use std::fmt;
 use lockkeeper_core::glob::matches_glob;
 use serde::{Deserialize, Serialize};
 
-use crate::{boot::WorkloadAfterReboot, process::Process, record::WorkloadRecord};
+use crate::{owner::WorkloadAfterReboot, process::Process};
 
 /// These services run guests for a cloud, which may start them on another host.
 const ORCHESTRATORS: [&str; 6] =
@@ -149,10 +149,10 @@ impl fmt::Display for Guest {
     }
 }
 
-/// Returns whether one of the recorded services runs this machine's guests for a cloud.
+/// Returns whether the service `unit` runs this machine's guests for a cloud.
 #[must_use]
-pub fn has_guest_orchestrator(record: &WorkloadRecord) -> bool {
-    record.units.iter().any(|unit| ORCHESTRATORS.iter().any(|glob| matches_glob(glob, &unit.name)))
+pub fn is_guest_orchestrator(unit: &str) -> bool {
+    ORCHESTRATORS.iter().any(|glob| matches_glob(glob, unit))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::{
     select::{count_tcp_ports, required_workload_of_unit},
     sockets::is_lasting_socket_path,
 };
-use crate::{boot::WorkloadAfterReboot, record::WorkloadRecord, unit::SystemdUnit};
+use crate::{owner::WorkloadAfterReboot, record::WorkloadRecord, unit::SystemdUnit};
 
 /// The result of comparing one fact.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use lockkeeper_systemd::scripts::{ScriptSpec, run_script_in_unit};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
-        guest::{Guest, has_guest_orchestrator},
+        guest::{Guest, is_guest_orchestrator},
         observed::BaselineMeasurements,
     },
-    boot::WorkloadAfterReboot,
     cluster::ClusterManagers,
+    owner::WorkloadAfterReboot,
     process::Process,
     record::WorkloadRecord,
 };
@@ -35,7 +35,7 @@ pub(super) async fn find_facts(
     guests.retain(|guest| !matches_any_glob(&context.ignore, &guest.name));
     // A second copy of a guest would destroy its disk.
     if !guests.is_empty()
-        && (has_guest_orchestrator(record)
+        && (record.units.iter().any(|unit| is_guest_orchestrator(&unit.name))
             || context.cluster_managers().await != ClusterManagers::default())
     {
         for guest in &mut guests {
