@@ -40,6 +40,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 const HOST_PORT: u16 = 443;
 /// The time for a name lookup, for sshd to start behind its socket, and for a mail server's deliberate pause.
 const DNS_AND_SSH_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A name server opens a socket on each address, and a machine may have hundreds.
+const MAX_ADDRESSES_FOR_ZONE: usize = 8;
+/// The flags in the third byte of a DNS message.
+const NO_RECURSION: u8 = 0;
+const RECURSION_DESIRED: u8 = 1;
+const AUTHORITATIVE: u8 = 4;
 
 /// Runs [`INSPECT_NETWORK_SUBCOMMAND`].
 pub async fn main() -> io::Result<()> {
@@ -94,14 +100,33 @@ async fn run_network_probes(mut state: NetworkState, probes: &NetworkProbeTarget
         }
         (name.clone(), lookup)
     });
-    let (ssh, mail, names, lock, witnesses) = tokio::join!(
+    let zones = probes
+        .zones
+        .iter()
+        .map(async |zone| (zone.clone(), probe_zone(zone, &state.listeners).await));
+    let (ssh, mail, names, zones, lock, witnesses) = tokio::join!(
         probe_ssh_ports(&state.listeners, probes),
         probe_mail_ports(&state.listeners, probes),
         join_all(names),
+        join_all(zones),
         lock,
         probe_remote(witnesses)
     );
-    NetworkState { ssh, mail, names: names.into_iter().collect(), lock, witnesses, ..state }
+    let (names, zones) = (names.into_iter().collect(), zones.into_iter().collect());
+    NetworkState { ssh, mail, names, zones, lock, witnesses, ..state }
+}
+
+/// Returns the unit of a local name server that answers for `zone` with authority. One that forwards the query
+/// depends on other machines, and does not count.
+async fn probe_zone(zone: &str, listeners: &[ListeningSocket]) -> Option<String> {
+    let servers = listeners.iter().filter(|listener| listener.port == Port::tcp(WITNESS_PORT));
+    let servers: BTreeMap<IpAddr, &String> =
+        servers.map(|server| (server.local_connect_address().ip(), &server.unit)).collect();
+    let queries = servers.into_iter().take(MAX_ADDRESSES_FOR_ZONE).map(async |(address, unit)| {
+        let answer = query_name_server(address, zone, NO_RECURSION).await?;
+        answer.is_authoritative.then(|| unit.clone())
+    });
+    join_all(queries).await.into_iter().flatten().next()
 }
 
 async fn probe_tcp_reachability(address: SocketAddr, limit: Duration) -> TcpReachability {
@@ -207,8 +232,7 @@ async fn resolve_host_and_port(target: String) -> Result<Vec<SocketAddr>, String
 async fn probe_dns_lookup(name: &str, servers: &[IpAddr]) -> HostLookupResult {
     let knowing = async |servers: &[IpAddr]| {
         let queries = servers.iter().map(async |server| {
-            let known = timeout(CONNECT_TIMEOUT, query_name_server(*server, name)).await;
-            matches!(known, Ok(Ok(true))).then_some(*server)
+            query_name_server(*server, name, RECURSION_DESIRED).await.map(|_| *server)
         });
         join_all(queries).await.into_iter().flatten().collect::<Vec<_>>()
     };
@@ -218,20 +242,25 @@ async fn probe_dns_lookup(name: &str, servers: &[IpAddr]) -> HostLookupResult {
     HostLookupResult { error, servers, host: None }
 }
 
-/// Returns whether `server` answers a query for the A record of `name` without an error (RFC 1035,
+struct NameServerAnswer {
+    is_authoritative: bool,
+}
+
+/// Returns the answer of `server` to a query for the A record of `name`, unless that is an error (RFC 1035,
 /// section 4.1). Only the header of the response is read.
-async fn query_name_server(server: IpAddr, name: &str) -> io::Result<bool> {
-    // An id, "recursion desired", and one question.
-    let mut query = vec![b'l', b'k', 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+async fn query_name_server(server: IpAddr, name: &str, flags: u8) -> Option<NameServerAnswer> {
+    // An id, the flags, and one question.
+    let mut query = vec![b'l', b'k', flags, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.trim_end_matches('.').split('.') {
-        query.push(u8::try_from(label.len()).map_err(io::Error::other)?);
+        query.push(u8::try_from(label.len()).ok()?);
         query.extend(label.as_bytes());
     }
     query.extend([0, 0, 1, 0, 1]);
-    let socket = look_up_route_with_udp_socket(SocketAddr::new(server, WITNESS_PORT)).await?;
-    socket.send(&query).await?;
+    let socket = look_up_route_with_udp_socket(SocketAddr::new(server, WITNESS_PORT)).await.ok()?;
+    socket.send(&query).await.ok()?;
     let mut response = [0; 512];
-    socket.recv(&mut response).await?;
-    let response_code = response[3] % 16;
-    Ok(response[..2] == query[..2] && response_code == 0)
+    timeout(CONNECT_TIMEOUT, socket.recv(&mut response)).await.ok()?.ok()?;
+    let (is_authoritative, response_code) = (response[2] & AUTHORITATIVE != 0, response[3] % 16);
+    (response[..2] == query[..2] && response_code == 0)
+        .then_some(NameServerAnswer { is_authoritative })
 }

@@ -100,7 +100,7 @@ CROWDED = f"""{MINIMAL}
     postgresql python3-systemd supervisor tmux ufw
 """
 SMALL_SERVER = f"{MINIMAL} busybox-static cron dovecot-imapd iptables nftables openssh-server postfix postgrey sudo unbound"
-SMALL_SERVER += " libnss-systemd samba samba-vfs-modules"
+SMALL_SERVER += " libnss-systemd nsd samba samba-vfs-modules uwsgi-core uwsgi-plugin-python3 python3-six"
 GUESTS = f"{MINIMAL} busybox-static incus-base incus-client libvirt-clients libvirt-daemon-system lxc polkitd qemu-system-x86 uidmap"
 # The services that have a configuration test and are in no other base.
 DAEMONS = f"{MINIMAL} bind9 dovecot-imapd fail2ban mariadb-server nftables php-fpm postfix python3-systemd samba sssd-proxy unbound"

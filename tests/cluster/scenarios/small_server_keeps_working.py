@@ -56,6 +56,9 @@ class Server(SingleServer):
         lab.repo.pose_as_debian("bookworm")
         super().__init__(lab, node := lab.node("server", "small-server"))
         node.write("/etc/unbound/unbound.conf", UNBOUND)
+        node.write("/etc/nsd/nsd.conf.d/local.conf", "server:\n  ip-address: 127.0.0.2\n")
+        node.write("/etc/nsd/nsd.conf.d/shop.conf", "zone:\n  name: shop.test\n  zonefile: /etc/nsd/shop.zone\n")
+        node.write("/etc/nsd/shop.zone", "$TTL 60\n@ SOA ns root 1 60 60 60 60\n@ NS ns\nns A 192.0.2.1\n")
         node.write("/etc/resolv.conf", "nameserver 127.0.0.1\n")
         node.wants("sysinit.target", "nftables.service")
         node.start()
@@ -103,6 +106,7 @@ def scenario(lab: Lab) -> None:
             broken_login_module_is_rolled_back,
             lost_directory_accounts_are_rolled_back,
             broken_resolver_is_rolled_back,
+            lost_zone_is_rolled_back,
             reverted_update_is_reported,
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
@@ -240,6 +244,13 @@ def broken_resolver_is_rolled_back(server: Server) -> None:
     server.add_raised("unbound", refusing)
     assert f"{names.ARCHIVE} no longer resolves" in (reason := server.update("rolled-back")), reason
     server.node.script(f"getent hosts {names.ARCHIVE}")
+
+
+def lost_zone_is_rolled_back(server: Server) -> None:
+    """NSD keeps its port open."""
+    server.add_kernel("rm /etc/nsd/nsd.conf.d/shop.conf; systemctl restart nsd", needs_reboot=False)
+    assert "nsd.service no longer answers for the zone shop.test" in (reason := server.update("rolled-back")), reason
+    assert "zone shop.test" in server.facts()
 
 
 def reverted_update_is_reported(server: Server) -> None:

@@ -41,6 +41,7 @@ pub fn network_probes_for_facts(facts: &[&BaselineFact]) -> NetworkProbeTargets 
             }
             BaselineFact::Ssh { port, .. } => probes.ssh_ports.extend([port]),
             BaselineFact::Mail { port, .. } => probes.mail_ports.extend([port]),
+            BaselineFact::Zone { name, .. } => probes.zones.push(name.clone()),
             BaselineFact::Dns { name, servers, host } => {
                 probes.witnesses.extend(host);
                 probes.names.push(name.clone());
@@ -75,6 +76,7 @@ impl BaselineComparison<'_> {
             | BaselineFact::Socket { owner, .. }
             | BaselineFact::Http { owner, .. }
             | BaselineFact::Mail { owner, .. }
+            | BaselineFact::Zone { owner, .. }
                 if !self.running.contains(owner) =>
             {
                 BaselineFactStatus::Undecided
@@ -123,6 +125,12 @@ impl BaselineComparison<'_> {
                     format!("{owner} no longer greets on port {port}: {error}")
                 })
             }
+            BaselineFact::Zone { name, owner } => match network.zones.get(name) {
+                None => BaselineFactStatus::Undecided,
+                Some(server) => fact_status_from_condition(server.is_some(), || {
+                    format!("{owner} no longer answers for the zone {name}")
+                }),
+            },
             BaselineFact::LoginModules { broken } => self.judge_login_modules(broken),
             BaselineFact::Files { owner, paths } => self.judge_files(owner, paths),
             BaselineFact::DefaultRoute { family } => fact_status_from_condition(
@@ -338,6 +346,7 @@ impl BaselineComparison<'_> {
             BaselineFact::Firewall { .. } => self.now.has_rebooted,
             // The machine's own name server may forward to one that is down for a while.
             BaselineFact::Dns { host: Some(_), .. }
+            | BaselineFact::Zone { .. }
             | BaselineFact::Http { .. }
             | BaselineFact::Program(_)
             | BaselineFact::Guest(_)

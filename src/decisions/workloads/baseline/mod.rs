@@ -13,6 +13,7 @@ pub mod select;
 pub(crate) mod site;
 pub mod sites;
 pub mod sockets;
+pub mod zones;
 
 use std::{
     fmt,
@@ -62,6 +63,11 @@ pub enum BaselineFact {
     /// The mail server of the unit `owner` greeted a client.
     Mail {
         port: u16,
+        owner: String,
+    },
+    /// The name server of the unit `owner` answered for this zone with authority.
+    Zone {
+        name: String,
         owner: String,
     },
     /// All modules of PAM and NSS that logins need could be loaded, except for the `broken` ones.
@@ -146,6 +152,7 @@ impl BaselineFact {
             Self::Http { site, .. } => site.fact_name(),
             Self::Ssh { port, .. } => format!("ssh {port}"),
             Self::Mail { port, .. } => format!("mail {port}"),
+            Self::Zone { name, .. } => format!("zone {name}"),
             Self::LoginModules { .. } => "login modules".to_owned(),
             Self::Files { owner, .. } => format!("files {owner}"),
             Self::DefaultRoute { family } => format!("route {}", family.to_string().to_lowercase()),
@@ -181,6 +188,7 @@ impl BaselineFact {
             | Self::Socket { owner, .. }
             | Self::Http { owner, .. }
             | Self::Mail { owner, .. }
+            | Self::Zone { owner, .. }
             | Self::Files { owner, .. }
             | Self::Ssh { owner, .. } => Some(owner),
             Self::ConfigTest { unit } => Some(unit),
@@ -242,6 +250,7 @@ impl fmt::Display for BaselineFact {
             Self::Http { owner, status, .. } => write!(f, "{owner} answers `GET /` with {status}"),
             Self::Ssh { owner, .. } => write!(f, "{owner} sends its banner"),
             Self::Mail { owner, .. } => write!(f, "{owner} greets its clients"),
+            Self::Zone { owner, .. } => write!(f, "{owner} answers for it"),
             Self::LoginModules { .. } => f.write_str("those of PAM and NSS can be loaded"),
             Self::Files { .. } => f.write_str("its programs and plugins can be loaded"),
             Self::DefaultRoute { family } => write!(f, "there is an {family} default route"),

@@ -146,6 +146,8 @@ pub struct NetworkProbeTargets {
     pub witnesses: Vec<SocketAddr>,
     pub names: Vec<String>,
     pub name_servers: Vec<IpAddr>,
+    /// The zones to ask the machine's own name servers for.
+    pub zones: Vec<String>,
 }
 
 /// The state of the machine's network, and the results of [`NetworkProbeTargets`].
@@ -162,6 +164,8 @@ pub struct NetworkState {
     /// The same for the greetings of mail servers.
     pub mail: BTreeMap<u16, Result<(), String>>,
     pub names: BTreeMap<String, HostLookupResult>,
+    /// For each probed zone, the unit that has answered with authority.
+    pub zones: BTreeMap<String, Option<String>>,
     pub lock: BTreeMap<SocketAddr, TcpReachability>,
     pub witnesses: BTreeMap<SocketAddr, TcpReachability>,
 }

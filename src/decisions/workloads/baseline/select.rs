@@ -124,6 +124,10 @@ pub fn select_baseline_facts(
             .iter()
             .map(|broken| BaselineFact::LoginModules { broken: broken.keys().cloned().collect() }),
     );
+    facts.extend(network.zones.iter().filter_map(|(name, unit)| {
+        let owner = required_workload_of_unit(record, unit.as_ref()?)?;
+        Some(BaselineFact::Zone { name: name.clone(), owner })
+    }));
     facts.extend(connectivity_fact(network));
     for (&engine, result) in &now.containers {
         if !matches!(result, TestContainerOutcome::NotStarted(_)) {

@@ -70,6 +70,7 @@ fn sample_server_measurements() -> BaselineMeasurements {
         }],
         ssh: [(22, Ok(()))].into(),
         mail: [].into(),
+        zones: [].into(),
         names: [("deb.example.com".to_owned(), lookup)].into(),
         lock: [(sample_lock_store_address(), TcpReachability::Answered)].into(),
         witnesses: [(sample_gateway_address(), TcpReachability::Answered)].into(),

@@ -18,6 +18,7 @@ use lockkeeper_workloads::{
             WITNESS_PORT,
         },
         select::PortAndAddressSettings,
+        zones::{ZONE_CONFIGURATION, find_zones},
     },
     cluster::ClusterManagers,
     record::WorkloadRecord,
@@ -142,6 +143,8 @@ pub(super) async fn pre_update_network_probes(
         ignore: config.verify.ignore.clone(),
         ..NetworkProbeTargets::default()
     };
+    probes.zones = find_zones(&read_lines_without_comments(root, &ZONE_CONFIGURATION));
+    probes.zones.retain(|zone| is_wanted(&format!("zone {zone}")));
     if is_wanted(BaselineFact::CONNECTIVITY_NAME) {
         probes.lock = lock.iter().filter_map(endpoint).collect();
         probes.witnesses =
