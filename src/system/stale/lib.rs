@@ -201,17 +201,19 @@ impl ProcessScanner {
         let name = program.to_string_lossy();
         let deleted = maps::strip_deleted_suffix(&name).filter(|path| !path.starts_with("/memfd:"));
         let mut files = Vec::from_iter(deleted.map(str::to_owned));
-        files.extend(self.find_stale_mappings(proc_dir, is_jailed)?);
+        let (stale, is_application_server) = self.find_stale_mappings(proc_dir, is_jailed)?;
+        files.extend(stale);
         files.dedup();
         files.extend(script::find_changed_script(proc_dir, &program));
+        let interpreter = if is_application_server { Path::new("python") } else { &program };
         if let Some((interpreter, service, started)) =
-            script::find_interpreted_service(proc_dir, &program)
+            script::find_interpreted_service(proc_dir, interpreter)
         {
             let packages =
                 self.packages.get_or_insert_with(|| InstalledPackages::read(Path::new(DPKG_DIR)));
             files.extend(packages.changed_modules(
                 interpreter,
-                (&service, modules::is_own_service(&service)),
+                (&service, is_application_server || modules::is_own_service(&service)),
                 started,
             ));
         }
@@ -223,8 +225,13 @@ impl ProcessScanner {
     }
 
     /// Returns the paths of the files that the process has mapped, and that have since been deleted or
-    /// replaced. In a jail, the paths lead to other files or to none, so only deleted files count.
-    fn find_stale_mappings(&mut self, proc_dir: &Path, is_jailed: bool) -> io::Result<Vec<String>> {
+    /// replaced. In a jail, the paths lead to other files or to none, so only deleted files count. Also returns
+    /// whether the process [runs Python applications](maps::runs_python_applications).
+    fn find_stale_mappings(
+        &mut self,
+        proc_dir: &Path,
+        is_jailed: bool,
+    ) -> io::Result<(Vec<String>, bool)> {
         let mut buffer = std::mem::take(&mut self.maps_buffer);
         let length = read_proc_file(&proc_dir.join("maps"), &mut buffer)?;
         // A path that is not valid UTF-8 cannot be looked up after the lossy conversion, but the
@@ -245,7 +252,7 @@ impl ProcessScanner {
                 (!same).then(|| mapped.path.to_owned())
             }
         });
-        let found = found.collect();
+        let found = (found.collect(), maps::runs_python_applications(&content));
         drop(content);
         self.maps_buffer = buffer;
         Ok(found)

@@ -29,6 +29,12 @@ pub(super) fn parse_code_mappings(text: &str) -> impl Iterator<Item = CodeMappin
     text.split('\n').filter_map(parse_proc_maps_line)
 }
 
+/// Returns whether the process is uWSGI or Apache, with Python inside. Other programs that link Python use only the
+/// modules of their own plugins.
+pub(super) fn runs_python_applications(text: &str) -> bool {
+    text.contains("/libpython3") && (text.contains("/uwsgi") || text.contains("/mod_wsgi"))
+}
+
 /// Parses a line such as `7f20-7f40 r-xp 00000000 fe:00 1234 /usr/lib/libc.so.6`.
 fn parse_proc_maps_line(line: &str) -> Option<CodeMapping<'_>> {
     let (_, rest) = line.split_once(' ')?;

@@ -97,6 +97,7 @@ def scenario(lab: Lab) -> None:
             application_that_never_starts_is_an_outage,
             perl_module_reaches_its_service,
             perl_module_reaches_an_own_application,
+            python_module_reaches_an_application_server,
             library_reaches_a_chrooted_daemon,
             nftables_leaves_other_rules,
             unsaved_nat_is_missed_after_a_reboot,
@@ -148,6 +149,16 @@ def perl_module_reaches_an_own_application(server: Server) -> None:
         server.assert_is_restarted_for("shop.service", "libnet-server-perl")
     finally:
         server.node.script("systemctl stop shop")
+
+
+def python_module_reaches_an_application_server(server: Server) -> None:
+    start = "/usr/bin/uwsgi-core --plugin python3 --socket 127.0.0.1:3031 --die-on-term --import six"
+    server.node.write("/usr/lib/systemd/system/wsgi.service", f"[Service]\nExecStart={start}\n")
+    server.node.script("systemctl start wsgi")
+    try:
+        server.assert_is_restarted_for("wsgi.service", "python3-six")
+    finally:
+        server.node.script("systemctl stop wsgi")
 
 
 def library_reaches_a_chrooted_daemon(server: Server) -> None:
