@@ -103,7 +103,8 @@ SMALL_SERVER = f"{MINIMAL} busybox-static cron dovecot-imapd iptables nftables o
 SMALL_SERVER += " libnss-systemd nsd samba samba-vfs-modules uwsgi-core uwsgi-plugin-python3 python3-six"
 GUESTS = f"{MINIMAL} busybox-static incus-base incus-client libvirt-clients libvirt-daemon-system lxc polkitd qemu-system-x86 uidmap"
 # The services that have a configuration test and are in no other base.
-DAEMONS = f"{MINIMAL} bind9 dovecot-imapd fail2ban mariadb-server nftables php-fpm postfix python3-systemd samba sssd-proxy unbound"
+DAEMONS = f"{MINIMAL} apache2 bind9 dovecot-imapd fail2ban mariadb-server nftables openvpn php-fpm postfix python3-systemd samba"
+DAEMONS += " sssd-proxy unbound"
 CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))
 # These are built without the archives for updates and security, so that Debian has real updates for them.
 OUTDATED = {

@@ -1,4 +1,4 @@
-"""With the real Postfix, Exim, Dovecot, PHP-FPM, Unbound, BIND, Samba, MariaDB, fail2ban, nftables and sssd of Debian 12 and 13,
+"""With the real Apache, OpenVPN, mail servers, name servers and other daemons of Debian 12 and 13,
 each shipped configuration test passes and changes no file. After each mistake, it fails exactly if a restart of the service fails.
 """
 
@@ -18,6 +18,14 @@ from lab.wait import until
 TESTS = "/usr/lib/lockkeeper/config-tests.d"
 SAVE = "mkdir -p /var/lib/unbound; tar -C / -cf /var/tmp/saved.tar etc var/lib/unbound"
 SSSD = "[sssd]\ndomains = own\n[domain/own]\nid_provider = proxy\nproxy_lib_name = files\nauth_provider = none\n"
+VPN = """dev null
+tls-server
+dh none
+ca /etc/ssl/certs/ssl-cert-snakeoil.pem
+cert /etc/ssl/certs/ssl-cert-snakeoil.pem
+key /etc/ssl/private/ssl-cert-snakeoil.key
+log /var/log/vpn.log
+"""
 RESTORE = "tar -C / -xf /var/tmp/saved.tar"
 
 
@@ -28,6 +36,8 @@ class Daemon:
     unit: str
     fatal: dict[str, str]
     harmless: tuple[str, ...] = ()
+    # What is restarted, if not the unit of the test.
+    instance: str = ""
 
 
 def scenario(lab: Lab) -> None:
@@ -53,7 +63,25 @@ def scenario(lab: Lab) -> None:
             finally:
                 node.script(RESTORE)
 
-    run_cases(lab, [postfix, exim, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run)
+    run_cases(lab, [apache, openvpn, postfix, exim, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run)
+
+
+def apache(node: Node) -> Daemon:
+    node.script(f"a2enmod -q ssl; a2ensite -q default-ssl; {SAVE}")
+    renew = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -out /etc/ssl/certs/ssl-cert-snakeoil.pem -keyout"
+    return Daemon(
+        "apache2.service",
+        {f"{renew} /root/new.key": "does not match its key", "echo NoSuchDirective >> /etc/apache2/ports.conf": "NoSuchDirective"},
+        (f"{renew} /etc/ssl/private/ssl-cert-snakeoil.key",),
+    )
+
+
+def openvpn(node: Node) -> Daemon:
+    node.write("/etc/openvpn/server/vpn.conf", VPN)
+    node.script(SAVE)
+    add = "echo '{}' >> /etc/openvpn/server/vpn.conf".format
+    fatal = {add("crl-verify crl.pem"): "crl.pem", add("no-such-option"): "no-such-option"}
+    return Daemon("openvpn.service", fatal, (add("verb 4"),), "openvpn-server@vpn.service")
 
 
 def postfix(node: Node) -> Daemon:
@@ -153,8 +181,8 @@ def sssd(_: Node) -> Daemon:
 
 
 def check(lab: Lab, node: Node, daemon: Daemon) -> None:
-    unit = daemon.unit
-    assert restarts(node, unit), node.journal("-u", unit)
+    unit, service = daemon.unit, daemon.instance or daemon.unit
+    assert restarts(node, service), node.journal("-u", service)
     facts = {fact["name"] for fact in json.loads(node.rebootctl("workloads", "--json").stdout)["baseline"]}
     assert f"config {unit}" in facts, f"{node.name}: no test of {unit} has passed: {sorted(facts)}"
     until(f"the test of {unit} runs without a change of files", lambda: not changes(node, unit), 3, seen=lambda: changes(node, unit))
@@ -164,10 +192,10 @@ def check(lab: Lab, node: Node, daemon: Daemon) -> None:
             report = failure(node, unit)
             lab.say(f"  {node.name}: {report or f'{unit} passes after {mistake}'}")
             assert message in report if message else not report, f"{node.name}, after {mistake}: {report or 'the test passes'}"
-            assert restarts(node, unit) == (not message), f"{node.name}, after {mistake}: the test and the restart disagree"
+            assert restarts(node, service) == (not message), f"{node.name}, after {mistake}: the test and the restart disagree"
         finally:
             node.script(f"rm -f /etc/systemd/system/{unit}.d/lab-case.conf; {RESTORE}; systemctl daemon-reload")
-        assert restarts(node, unit), node.journal("-u", unit)
+        assert restarts(node, service), node.journal("-u", service)
 
 
 def changes(node: Node, unit: str) -> set[str]:
