@@ -56,7 +56,9 @@ pub fn parse_mount_table(table: &str) -> impl DoubleEndedIterator<Item = Mount> 
     table.lines().filter_map(Mount::parse_mountinfo_line)
 }
 
-fn find_mount_containing_path(table: &str, path: &Path) -> Option<Mount> {
+/// Returns the visible mount of `table` that contains `path`.
+#[must_use]
+pub fn find_mount_containing_path(table: &str, path: &Path) -> Option<Mount> {
     // `max_by_key` returns the last of several mounts at one mount point, which is the visible one.
     parse_mount_table(table)
         .filter(|mount| path.starts_with(&mount.mount_point))

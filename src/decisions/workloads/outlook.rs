@@ -152,7 +152,7 @@ impl RebootOutlook {
                 _ => WorkloadStarter::Nobody,
             };
             let restore = if guest.is_restored() { RestoreMode::Required } else { RestoreMode::No };
-            let prediction = (guest.after_reboot, guest.describe_comeback().to_owned());
+            let prediction = (guest.after_reboot, guest.describe_comeback());
             WorkloadRebootPrediction::new(
                 guest.to_string(),
                 (Some(starter), false),

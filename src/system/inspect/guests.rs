@@ -2,12 +2,36 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_host::config_lines::read_lines_without_comments;
+use lockkeeper_host::{
+    config_lines::read_lines_without_comments,
+    mounts::{find_mount_containing_path, parse_mount_table},
+};
 use lockkeeper_workloads::{
     baseline::guest::{Guest, GuestManager},
     owner::WorkloadAfterReboot,
     process::Process,
+    running_jobs::RunningJob,
 };
+
+/// What libvirt's status file has during a job that a reboot would cut off.
+const JOB_MARKS: [&str; 4] =
+    ["<blockjob ", " async='migration", " async='backup", " async='snapshot"];
+/// The files from which a boot sets up bridges and mounts.
+const BOOT_CONFIGURATION: [&str; 11] = [
+    "etc/fstab",
+    "etc/libvirt/qemu/networks",
+    "etc/libvirt/storage",
+    "etc/netplan",
+    "etc/network/interfaces",
+    "etc/network/interfaces.d",
+    "etc/NetworkManager/system-connections",
+    "etc/rc.local",
+    "etc/systemd/network",
+    "etc/systemd/system",
+    "run/systemd/network",
+];
+/// The beginnings of the names that container managers give their bridges.
+const MANAGED_BRIDGES: [&str; 6] = ["br-", "docker", "incusbr", "lxcbr", "lxdbr", "podman"];
 
 /// A paused or frozen guest does not count, because somebody wants it not to run.
 #[must_use]
@@ -24,11 +48,9 @@ pub fn list_running_guests(processes: &[Process]) -> Vec<Guest> {
     let of_libvirt = names_in("/run/libvirt/qemu").filter_map(|(file, path)| {
         let name = file.strip_suffix(".pid").filter(|_| is_qemu(&path))?;
         let status = fs::read_to_string(path.with_extension("xml")).ok()?;
-        let networks =
-            status.split("<source network='").skip(1).filter_map(|rest| rest.split('\'').next());
-        let networks = networks.map(str::to_owned).collect();
-        let guest =
-            Guest { networks, ..Guest::new(GuestManager::Libvirt, "/etc/libvirt/qemu", name) };
+        let networks = sources(&status, "network").map(str::to_owned).collect();
+        let guest = Guest::new(GuestManager::Libvirt, "/etc/libvirt/qemu", name);
+        let guest = Guest { networks, ..guest };
         (!status.contains("<domstatus state='paused'")).then_some(guest)
     });
     let of_incus = names_in("/run/incus")
@@ -39,8 +61,59 @@ pub fn list_running_guests(processes: &[Process]) -> Vec<Guest> {
             fs::read_to_string(format!("/sys/fs/cgroup/lxc.payload.{}/cgroup.freeze", guest.name));
         !freeze.is_ok_and(|state| state.trim() == "1")
     });
-    let all = of_libvirt.chain(of_incus).chain(containers);
-    all.map(|guest| Guest { after_reboot: predict_comeback(&guest), ..guest }).collect()
+    of_libvirt.chain(of_incus).chain(containers).collect()
+}
+
+/// Returns `guest` with what a reboot would do to it.
+#[must_use]
+pub fn with_prediction(mut guest: Guest) -> Guest {
+    guest.made_by_hand = find_need_made_by_hand(&guest);
+    Guest { after_reboot: predict_comeback(&guest), ..guest }
+}
+
+/// Returns the copies, backups and migrations that libvirt is making of `guests`.
+pub fn find_libvirt_jobs(guests: &[Guest]) -> impl Iterator<Item = RunningJob> {
+    guests.iter().filter(|guest| guest.manager == GuestManager::Libvirt).filter_map(|guest| {
+        let file = format!("/run/libvirt/qemu/{}.xml", guest.name);
+        let status = fs::read_to_string(&file).ok()?;
+        JOB_MARKS.iter().find(|mark| status.contains(*mark))?;
+        // libvirt writes the file when a job begins.
+        let started = fs::metadata(&file).ok()?.modified().ok()?.try_into().ok()?;
+        Some(RunningJob { name: format!("a copy or a migration of {guest}"), started })
+    })
+}
+
+/// Returns the values of `attribute` in the `<source>` elements of libvirt's `xml`.
+fn sources<'a>(xml: &'a str, attribute: &'a str) -> impl Iterator<Item = &'a str> {
+    xml.split("<source ").skip(1).filter_map(move |rest| {
+        rest.strip_prefix(attribute)?.strip_prefix("='")?.split('\'').next()
+    })
+}
+
+/// Returns a bridge or a mount of a virtual machine that none of the [`BOOT_CONFIGURATION`] mentions.
+fn find_need_made_by_hand(guest: &Guest) -> Option<String> {
+    let xml = fs::read_to_string(guest.definition()).ok()?;
+    let lines = read_lines_without_comments(Path::new("/"), &BOOT_CONFIGURATION);
+    let is_by_hand = |name: &str| {
+        let mut lines = lines.iter().filter(|line| !line.contains("noauto"));
+        !lines.any(|line| line.split(|c: char| " \t\"'=:,<>".contains(c)).any(|word| word == name))
+    };
+    let table = fs::read_to_string("/proc/1/mountinfo").unwrap_or_default();
+    let mount = sources(&xml, "file").find_map(|disk| {
+        let mount = find_mount_containing_path(&table, Path::new(disk))?;
+        let point = mount.mount_point.to_str()?;
+        let is_automatic = point == "/"
+            || mount.fs_type == "zfs"
+            || parse_mount_table(&table).any(|above| {
+                above.fs_type == "autofs" && mount.mount_point.starts_with(above.mount_point)
+            });
+        (!is_automatic && is_by_hand(point)).then(|| format!("the mount {point}"))
+    });
+    // Open vSwitch keeps its bridges in a database.
+    let mut bridges = sources(&xml, "bridge").filter(|_| !xml.contains("openvswitch"));
+    let is_managed = |name: &str| MANAGED_BRIDGES.iter().any(|start| name.starts_with(start));
+    let bridge = bridges.find(|name| !is_managed(name) && is_by_hand(name));
+    mount.or(bridge.map(|name| format!("the bridge {name}")))
 }
 
 #[must_use]
@@ -54,7 +127,9 @@ fn predict_comeback(guest: &Guest) -> WorkloadAfterReboot {
         lines.iter().any(|own| own.replace(' ', "") == line)
     };
     let has_autostart = match guest.manager {
-        _ if !is_defined(guest) => return WorkloadAfterReboot::Lost,
+        _ if !is_defined(guest) || guest.made_by_hand.is_some() => {
+            return WorkloadAfterReboot::Lost;
+        }
         GuestManager::Libvirt => {
             Path::new(&format!("{}/autostart/{}.xml", guest.directory, guest.name)).exists()
                 || has_line("/etc/default/libvirt-guests", "ON_BOOT=start")
@@ -62,8 +137,14 @@ fn predict_comeback(guest: &Guest) -> WorkloadAfterReboot {
         GuestManager::Lxc => {
             has_line(&format!("{}/config", guest.definition()), "lxc.start.auto=1")
         }
-        // By default, they start the instances that ran.
-        GuestManager::Incus | GuestManager::Lxd => true,
+        GuestManager::Incus | GuestManager::Lxd => {
+            let settings = format!("{}/backup.yaml", guest.definition());
+            if has_line(&settings, "ephemeral:true") {
+                return WorkloadAfterReboot::Lost;
+            }
+            // By default, they start the instances that ran.
+            !has_line(&settings, "boot.autostart:\"false\"")
+        }
     };
     if has_autostart {
         WorkloadAfterReboot::ByItself

@@ -4,7 +4,9 @@ A QEMU that starts no guest is rolled back. A guest that may run elsewhere is ne
 
 from __future__ import annotations
 
+import contextlib
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
 from lab.failures import status_text
@@ -16,6 +18,7 @@ from lab.wait import until
 # Without a disk, a guest idles in its firmware.
 DOMAIN = """<domain type='qemu'><name>{}</name><memory unit='MiB'>32</memory><os><type arch='x86_64' machine='pc'>hvm</type></os>
 <devices><interface type='network'><source network='inner'/><rom enabled='no'/></interface><memballoon model='none'/></devices></domain>"""
+DISK = "<disk type='file'><source file='{}'/><target dev='hda'/></disk>"
 CONTAINER = """lxc.include = /usr/share/lxc/config/common.conf
 lxc.rootfs.path = dir:/root/image/rootfs
 lxc.net.0.type = empty
@@ -23,14 +26,16 @@ lxc.signal.halt = SIGUSR2
 lxc.apparmor.profile = unconfined
 """
 SETUP = """
-echo '<network><name>inner</name></network>' > /root/inner.xml; virsh net-define /root/inner.xml; virsh net-start inner
+echo '<network><name>inner</name><ip address="10.99.0.1"/></network>' > /root/inner.xml
+virsh net-define /root/inner.xml; virsh net-start inner
 virsh define /root/auto.xml; virsh autostart auto; virsh start auto
 virsh define /root/manual.xml; virsh start manual
 cd /root/image; mkdir -p rootfs/bin rootfs/sbin rootfs/proc rootfs/sys rootfs/dev
 cp /bin/busybox rootfs/bin; ln -s ../bin/busybox rootfs/sbin/init
 lxc-start box
 tar -czf /root/image.tgz metadata.yaml rootfs
-incus admin init --minimal; incus image import -q /root/image.tgz --alias small; incus profile device remove default eth0
+incus storage create default dir; incus profile device add default root disk path=/ pool=default
+incus image import -q /root/image.tgz --alias small
 incus launch -q small shop -c security.privileged=true -c raw.lxc=lxc.signal.halt=SIGUSR2 -c boot.autostart=false < /dev/null
 """
 ALL = {"auto", "manual", "box", "shop"}
@@ -64,6 +69,10 @@ def scenario(lab: Lab) -> None:
     Host(lab).run(
         guests_are_started_again,
         broken_emulator_is_rolled_back,
+        broken_name_server_is_rolled_back,
+        what_was_made_by_hand_is_named_beforehand,
+        deleted_image_holds_the_reboot,
+        copy_of_a_disk_is_awaited,
         incus_survives_its_rollback,
         installation_in_a_guest_is_awaited,
         migrated_guest_is_not_started,
@@ -83,7 +92,7 @@ def guests_are_started_again(host: Host) -> None:
         "guest manual (libvirt)": "started",
         "guest passing (libvirt)": "lost",
         "guest box (lxc)": "started",
-        "guest shop (incus)": "by-itself",
+        "guest shop (incus)": "started",
     }, rows
     host.add_kernel()
     host.update(timeout=240)
@@ -100,6 +109,57 @@ def broken_emulator_is_rolled_back(host: Host) -> None:
         host.lab.repo.add(file)
     assert "(libvirt) no longer runs: /usr/bin/virsh failed" in (reason := host.update("rolled-back", 480)), reason
     assert host.running() == ALL, host.running()
+
+
+def broken_name_server_is_rolled_back(host: Host) -> None:
+    """libvirt's network cannot start without it, and libvirt does not try again."""
+    [deb] = host.packages.raised([host.packages.installed["dnsmasq-base"]], 1).values()
+    host.lab.repo.add(with_fault(deb, "/usr/sbin/dnsmasq", 'case "$*" in *conf-file*) exit 1; esac', host.lab.dir))
+    assert "fails too" not in (reason := host.update("rolled-back", 480)), reason
+    assert host.running() == ALL, host.running()
+
+
+@contextlib.contextmanager
+def guest_with(host: Host, name: str, device: str) -> Iterator[None]:
+    host.node.write(f"/root/{name}.xml", DOMAIN.format(name).replace("<devices>", f"<devices>{device}"))
+    host.node.script(f"virsh define /root/{name}.xml; virsh start {name}")
+    try:
+        yield
+    finally:
+        host.node.script(f"virsh destroy {name} || true; virsh undefine {name}")
+
+
+def what_was_made_by_hand_is_named_beforehand(host: Host) -> None:
+    host.node.script("""
+        ip link add br9 type bridge; mkdir /srv/vault /srv/disk; mount --bind /srv/disk /srv/vault; truncate -s 1M /srv/vault/disk
+        incus launch -q small scratch --ephemeral -c security.privileged=true -c raw.lxc=lxc.signal.halt=SIGUSR2 < /dev/null
+    """)
+    bridge = "<interface type='bridge'><source bridge='br9'/><rom enabled='no'/></interface>"
+    with guest_with(host, "bridged", bridge), guest_with(host, "vault", DISK.format("/srv/vault/disk")):
+        for text in ("needs the bridge br9", "needs the mount /srv/vault", "guest scratch"):
+            assert host.finding(text)["code"] == "workload-at-risk"
+        host.add_kernel()
+        host.update(timeout=240)
+        assert host.running() == ALL and not host.is_healthy() and not host.quarantine(), status_text(host.node)
+
+
+def deleted_image_holds_the_reboot(host: Host) -> None:
+    host.node.script("truncate -s 1M /srv/installer.iso")
+    with guest_with(host, "new", DISK.format("/srv/installer.iso")):
+        host.node.script("rm /srv/installer.iso")
+        host.node.look()
+        assert "the guest new needs /srv/installer.iso" in status_text(host.node), status_text(host.node)
+
+
+def copy_of_a_disk_is_awaited(host: Host) -> None:
+    node, boots = host.node, host.node.boots
+    node.script("truncate -s 1M /srv/db.img /srv/copy.img")
+    with guest_with(host, "db", DISK.format("/srv/db.img")):
+        node.script("virsh blockcopy db hda /srv/copy.img --reuse-external --format raw --transient-job")
+        host.add_kernel()
+        last = host.offer()
+        host.await_wait_for_job("a copy or a migration of guest db", lambda: node.boots == boots)
+    host.await_end(last, timeout=240)
 
 
 def incus_survives_its_rollback(host: Host) -> None:

@@ -45,6 +45,9 @@ pub struct Guest {
     /// Its networks of libvirt. Debian's `default` has no autostart.
     #[serde(default)]
     pub networks: Vec<String>,
+    /// A bridge or a file system that it needs, and that no boot sets up.
+    #[serde(default)]
+    pub made_by_hand: Option<String>,
 }
 
 impl Guest {
@@ -58,6 +61,7 @@ impl Guest {
             after_reboot: WorkloadAfterReboot::StartedByLockkeeper,
             ran_until_reboot: false,
             networks: Vec::new(),
+            made_by_hand: None,
         }
     }
 
@@ -125,15 +129,19 @@ impl Guest {
             .map(|name| vec!["--connect", "qemu:///system", "net-start", "--network", name])
     }
 
-    pub(crate) const fn describe_comeback(&self) -> &'static str {
-        match self.after_reboot {
+    pub(crate) fn describe_comeback(&self) -> String {
+        let text = match self.after_reboot {
+            WorkloadAfterReboot::Lost if let Some(what) = &self.made_by_hand => {
+                return format!("it needs {what}, which no file in /etc sets up");
+            }
             WorkloadAfterReboot::ByItself => "its manager starts it",
             WorkloadAfterReboot::StartedByLockkeeper => "it has no autostart",
             WorkloadAfterReboot::LeftDown => {
                 "a cluster manager or a cloud may move it to another machine"
             }
             WorkloadAfterReboot::Lost => "it is transient, so nothing can start it again",
-        }
+        };
+        text.to_owned()
     }
 }
 

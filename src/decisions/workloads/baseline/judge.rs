@@ -223,7 +223,7 @@ impl BaselineComparison<'_> {
             WorkloadAfterReboot::Lost if !(self.now.has_rebooted && guest.ran_until_reboot) => {
                 BaselineFactStatus::Undecided
             }
-            // It was deleted, or was ephemeral.
+            // It was deleted.
             WorkloadAfterReboot::ByItself | WorkloadAfterReboot::StartedByLockkeeper
                 if guest.is_among(&self.now.undefined_guests) =>
             {

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::{clock, processes::list_processes};
-use lockkeeper_inspect::guests::{is_defined, list_running_guests};
+use lockkeeper_inspect::guests::{is_defined, list_running_guests, with_prediction};
 use lockkeeper_systemd::scripts::{ScriptSpec, run_script_in_unit};
 use lockkeeper_workloads::{
     baseline::{
@@ -31,7 +31,8 @@ pub(super) async fn find_facts(
     record: &WorkloadRecord,
     processes: &[Process],
 ) -> Vec<BaselineFact> {
-    let mut guests = list_running_guests(processes);
+    let mut guests =
+        Vec::from_iter(list_running_guests(processes).into_iter().map(with_prediction));
     guests.retain(|guest| !matches_any_glob(&context.ignore, &guest.name));
     // A second copy of a guest would destroy its disk.
     if !guests.is_empty()

@@ -7,6 +7,7 @@ use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::{
     clock, processes::list_processes, regular_file::read_regular_file, state_file,
 };
+use lockkeeper_inspect::guests;
 use lockkeeper_inspect::supervisor;
 use lockkeeper_workloads::{
     baseline::program::{Comeback, Program},
@@ -141,6 +142,9 @@ pub(super) fn find_cron_jobs(context: &ExecutorContext) -> Result<Vec<RunningJob
         let pid = read_regular_file(&context.layout.path_under_root(file), 1).ok()?;
         cron_jobs::find_locked_run(&processes, tool, &String::from_utf8_lossy(&pid))
     });
+    let mut guests = guests::list_running_guests(&processes);
+    guests.retain(|guest| !matches_any_glob(&context.ignore, &guest.name));
+    let runs = runs.chain(guests::find_libvirt_jobs(&guests));
     Ok(with_memory(context, |memory| {
         let mut jobs = cron_jobs::find_cron_jobs(&processes, &mut memory.job_starts, now);
         jobs.extend(cron_jobs::find_runner_jobs(&processes));
