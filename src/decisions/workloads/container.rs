@@ -105,7 +105,7 @@ pub struct Container {
     pub mounted: Vec<(PathBuf, PathBuf)>,
     /// Where the sources really are that are symbolic links or volumes. Known only while a record is taken.
     pub real_sources: Vec<PathBuf>,
-    /// A source whose file system is no longer mounted on the host. Known as [`Self::real_sources`] is.
+    /// A source whose file system has gone from the host, or has come after the container. Known as [`Self::real_sources`] is.
     pub detached_source: Option<PathBuf>,
     /// The id of the container's first process, or 0.
     pub pid: u32,
@@ -123,6 +123,11 @@ pub struct Container {
 }
 
 impl Container {
+    pub(crate) fn describe_detached_source(&self) -> Option<String> {
+        let (name, source) = (self.workload_name(), self.detached_source.as_ref()?.display());
+        Some(format!("{name} needs a restart with {source} mounted"))
+    }
+
     #[must_use]
     pub fn workload_name(&self) -> String {
         self.engine.workload_name(&self.name)

@@ -185,6 +185,12 @@ pub fn status_of_container(
 ) -> Option<WorkloadStatus> {
     let Container { policy, health, exit_code, error, .. } = container;
     let is_job = *policy == RestartPolicy::No && container.ports.is_empty();
+    if let Some(why) = container.describe_detached_source()
+        && container.starter.is_none()
+        && container.restore_policy.is_required()
+    {
+        return Some(WorkloadStatus::Failed(why));
+    }
     // A unit or an orchestrator answers for its own containers.
     if is_job
         || container.unit.is_some()

@@ -40,7 +40,7 @@ pub(crate) fn administrators_mounts(units: &Units) -> impl Iterator<Item = (&Sys
 }
 
 /// Returns the mount point of a mount unit, by unescaping the unit's name (systemd.unit(5)).
-fn mount_point(unit: &SystemdUnit) -> String {
+pub(crate) fn mount_point(unit: &SystemdUnit) -> String {
     let name = unit.name.rsplit_once('.').map_or(unit.name.as_str(), |(name, _)| name);
     let mut path = vec![b'/'];
     let mut rest = name.as_bytes();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     cluster::WorkloadKind,
+    mount_points::mount_point,
     record::{Container, RecordedContainer, Units, WorkloadRecord},
     restore_policy::RestoreMode,
 };
@@ -52,6 +53,16 @@ impl WorkloadRecord {
         let mounts = self.watched_mounts().into_iter();
         let below = self.containers.iter().flat_map(|container| container.submounts.clone());
         mounts.flat_map(|mount| [mount.clone(), automount_of(mount)]).chain(below).collect()
+    }
+
+    /// Ties each of the `running` containers that has outlived its mount to that one of the `unmounted`.
+    pub fn add_gone_mounts(&mut self, running: &[Container], unmounted: &Units) {
+        for own in &mut self.containers {
+            let now = running.iter().find(|now| now.id == own.id);
+            let Some(source) = now.and_then(|now| now.detached_source.as_ref()) else { continue };
+            let gone = unmounted.values().filter(|unit| source.starts_with(mount_point(unit)));
+            own.mounts.extend(gone.map(|unit| unit.name.clone()));
+        }
     }
 
     /// Adds the missing mounts to `lost`, with the containers that need them. Those must not be started.

@@ -1,13 +1,15 @@
 //! Finds where the data of a running container really is. The source of a mount may be a symbolic link, or a volume
-//! that is itself a bind mount. Only the kernel's tables are read, because the file system may hang.
+//! that is itself a bind mount. That takes only the kernel's tables, because the file system may hang.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper_host::mounts::{Mount, parse_mount_table};
+use lockkeeper_host::mounts::{Mount, find_mount_containing_path, parse_mount_table};
 use lockkeeper_workloads::container::Container;
 
 /// A rootless engine has its own copies of these.
 const SYSTEM_DIRS: [&str; 6] = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/run"];
+/// Long enough for a disk to spin up.
+const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn add_real_sources(containers: &mut [Container]) {
     let read = |process: &str| fs::read_to_string(format!("/proc/{process}/mountinfo")).ok();
@@ -21,13 +23,26 @@ pub fn add_real_sources(containers: &mut [Container]) {
     }
 }
 
-/// Also returns a source whose file system only the container still has.
+/// Returns a source of `containers` whose file system does not answer. This wakes a disk that sleeps.
+pub async fn find_hanging_source(containers: &[Container]) -> Option<&PathBuf> {
+    for source in containers.iter().flat_map(|container| &container.bind_sources) {
+        let (path, (sender, receiver)) = (source.clone(), tokio::sync::oneshot::channel());
+        // The call cannot be cancelled, and the runtime would wait for a task of its own.
+        std::thread::spawn(move || sender.send(rustix::fs::statvfs(&path).is_ok()));
+        if tokio::time::timeout(FILE_SYSTEM_TIMEOUT, receiver).await.is_err() {
+            return Some(source);
+        }
+    }
+    None
+}
+
+/// Also returns a source that no longer leads to what the container has.
 fn find_real_sources(
     container: &Container,
     own: &str,
     host: &str,
 ) -> (Vec<PathBuf>, Option<PathBuf>) {
-    let host: Vec<Mount> = parse_mount_table(host).collect();
+    let (table, host) = (host, Vec::from_iter(parse_mount_table(host)));
     let (mut found, mut detached) = (Vec::new(), None);
     for (source, destination) in &container.mounted {
         let Some(mount) = parse_mount_table(own).rfind(|mount| mount.mount_point == *destination)
@@ -39,7 +54,20 @@ fn find_real_sources(
         let others = host.iter().filter(|other| is_bind || other.mount_point != *source);
         let paths: Vec<PathBuf> =
             others.filter_map(|other| other.path_to_root_of(&mount)).collect();
-        if is_bind && paths.is_empty() && !SYSTEM_DIRS.iter().any(|dir| source.starts_with(dir)) {
+        // A file system that has come after the container covers the path. One of autofs goes when it is idle.
+        let leads_there = |path: &PathBuf| {
+            let visible = find_mount_containing_path(table, path);
+            visible.is_some_and(|visible| visible.path_to_root_of(&mount).as_ref() == Some(path))
+        };
+        let is_attached =
+            if paths.contains(source) { leads_there(source) } else { !paths.is_empty() };
+        let is_automatic =
+            |other: &Mount| other.fs_type == "autofs" && source.starts_with(&other.mount_point);
+        if is_bind
+            && !is_attached
+            && !host.iter().any(is_automatic)
+            && !SYSTEM_DIRS.iter().any(|dir| source.starts_with(dir))
+        {
             detached = Some(source.clone());
         }
         // Other paths to a source that is no link are only aliases.

@@ -36,7 +36,7 @@ PACKAGES = {
     fuse-overlayfs gpgv iproute2 jq libpam-systemd netavark nginx podman procps systemd systemd-sysv tzdata
     """,
     "trixie": """
-    apt busybox-static ca-certificates crun curl dbus dbus-user-session docker-cli docker-compose docker.io
+    apt bindfs busybox-static ca-certificates crun curl dbus dbus-user-session docker-cli docker-compose docker.io
     etcd-client etcd-server gpgv iproute2 libpam-systemd netavark podman procps systemd systemd-sysv tzdata uidmap
     """,
     # Older than Ubuntu 22.04. The programs under test need Debian 12's C library, and Debian 11's etcd is too old.

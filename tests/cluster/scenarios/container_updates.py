@@ -33,6 +33,7 @@ def scenario(lab: Lab) -> None:
         converted_data_is_never_rolled_back,
         new_image_returns_if_the_old_one_fails,
         failed_hook_keeps_its_project_waiting,
+        hanging_share_keeps_its_project_waiting,
         changed_projects_are_left_alone,
         project_in_the_foreground_keeps_its_tag,
         stopped_services_stay_stopped,
@@ -159,6 +160,26 @@ def failed_hook_keeps_its_project_waiting(host: Host) -> None:
     host.node.path(HOOK).unlink()
     host.apply()
     host.expect({"full-web-1": 2, "saved-web-1": 2})
+
+
+def hanging_share_keeps_its_project_waiting(host: Host) -> None:
+    host.node.script("""
+mkdir -p /srv/nas /mnt/nas
+systemd-run --quiet --unit=nas bindfs -f /srv/nas /mnt/nas
+until mountpoint -q /mnt/nas; do sleep 0.1; done""")
+    host.publish("media:1", 1)
+    host.project("media", {"web": "media:1, volumes: ['/mnt/nas:/media']"})
+    host.publish("media:1", 2)
+    host.node.script("systemctl kill --signal=STOP nas")
+    try:
+        said = host.apply(1)
+    finally:
+        host.node.script("systemctl kill --signal=CONT nas")
+    assert "the file system of /mnt/nas does not answer" in said, said
+    host.expect({"media-web-1": 1})
+    host.apply()
+    host.expect({"media-web-1": 2})
+    host.node.script("docker rm --force media-web-1; umount /mnt/nas")
 
 
 def changed_projects_are_left_alone(host: Host) -> None:

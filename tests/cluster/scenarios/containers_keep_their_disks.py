@@ -49,7 +49,15 @@ def scenario(lab: Lab) -> None:
     server = SingleServer(lab, node)
     server.init()
     server.run(
-        late_disk, late_disk_by_other_paths, missing_disk, disk_mounted_by_hand, restarted_file_system, hanging_file_system, silent_site
+        late_disk,
+        late_disk_by_other_paths,
+        missing_disk,
+        disk_that_comes_between_cycles,
+        disk_that_goes_before_the_reboot,
+        disk_mounted_by_hand,
+        restarted_file_system,
+        hanging_file_system,
+        silent_site,
     )
 
 
@@ -108,6 +116,35 @@ def missing_disk(server: SingleServer) -> None:
         server.add_kernel("touch /etc/lab-away")
         server.update()
         assert_is_lost_until(server, "mnt-usb.mount", "rm /etc/lab-away; systemctl start mnt-usb.mount")
+
+
+def disk_that_comes_between_cycles(server: SingleServer) -> None:
+    node = server.node
+    node.script("systemctl stop mnt-usb.mount; docker run --detach --name early --restart always -v /mnt/usb/photos:/data web /bin/idle")
+    try:
+        node.look()
+        node.script("systemctl start mnt-usb.mount")
+        node.look()
+        until("the status names it", lambda: "needs a restart with /mnt/usb/photos" in status_text(node), 10, 1, lambda: status_text(node))
+        node.script("docker restart --time 0 early")
+        server.await_end_of_incident("Out of service")
+    finally:
+        node.script("docker rm --force early")
+
+
+def disk_that_goes_before_the_reboot(server: SingleServer) -> None:
+    node = server.node
+    node.write("/etc/systemd/system/mnt-ram.mount", "[Mount]\nWhat=tmpfs\nWhere=/mnt/ram\nType=tmpfs\n")
+    node.write("/etc/systemd/system/mnt-ram.mount.d/away.conf", "[Unit]\nAssertPathExists=!/etc/lab-gone\n")
+    node.wants("local-fs.target", "mnt-ram.mount")
+    mount = "rm -f /etc/lab-gone; systemctl daemon-reload; systemctl start mnt-ram.mount; cp -r /srv/disk/photos /mnt/ram"
+    node.script(mount)
+    with container_on(server, "/mnt/ram"):
+        node.script("touch /etc/lab-gone; systemctl stop mnt-ram.mount")
+        server.add_kernel()
+        server.update()
+        assert_is_lost_until(server, "mnt-ram.mount", mount)
+    node.script("systemctl stop mnt-ram.mount; rm -r /etc/systemd/system/mnt-ram.mount* /etc/systemd/system/*/mnt-ram.mount")
 
 
 def disk_mounted_by_hand(server: SingleServer) -> None:

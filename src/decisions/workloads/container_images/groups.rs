@@ -273,11 +273,8 @@ impl ContainerGroup {
             && !facts.mending.contains(&container.workload_name())
         {
             Some(Obstacle::new(format!("{name} is not healthy now: repair it first")))
-        } else if let Some(source) = &container.detached_source {
-            let source = source.display();
-            Some(Obstacle::new(format!(
-                "the file system of {source} is no longer mounted: mount it, and restart {name}"
-            )))
+        } else if let Some(why) = container.describe_detached_source() {
+            Some(Obstacle::new(why))
         } else {
             let why = format!(
                 "{} shares the namespaces or volumes of {name}: make both services of one Compose project",

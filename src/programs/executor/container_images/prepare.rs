@@ -64,6 +64,10 @@ async fn describe_update(
     (group, update): (&ContainerGroup, &Change),
     found: &EnginePlans,
 ) -> Result<StartedUpdate, AnyError> {
+    // The new container could not start, and the old one would be gone.
+    if let Some(source) = containers::real_sources::find_hanging_source(&group.containers).await {
+        return Err(format!("the file system of {} does not answer", source.display()).into());
+    }
     let method = match &group.kind {
         GroupKind::Units(units) => RecreateMethod::Units(units.clone()),
         GroupKind::Standalone => {

@@ -157,6 +157,7 @@ async fn observe_containers(
                         .any(|names| names.contains(&container.workload_name())))
                     && !matches_any_glob(&context.ignore, &container.name)
             });
+            containers::real_sources::add_real_sources(&mut found);
             let now = clock::wall_clock_now();
             let exited = found
                 .iter()

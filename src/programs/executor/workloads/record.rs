@@ -188,6 +188,10 @@ async fn scan_running_workloads(
     let mut record =
         WorkloadRecord::new(boot_id, clock::wall_clock_now(), &boot.units, &found.running);
     add_processes(context, &mut record, &boot.units);
+    if found.running.iter().any(|container| container.detached_source.is_some()) {
+        let gone = context.systemd.list_unit_names(&["inactive", "failed"], &["*.mount"]).await?;
+        record.add_gone_mounts(&found.running, &context.systemd.read_units(&gone).await?);
+    }
     Ok((record.with_starters(&boot).with_stopped_containers(found.stopped), boot))
 }
 

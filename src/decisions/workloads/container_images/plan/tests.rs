@@ -226,7 +226,7 @@ fn only_obstacles_that_nobody_has_asked_for_are_kept_back() {
     machine.containers[0].restore_policy.update = Some(true);
     assert_eq!(kept_back(&machine), (1, 0));
     machine.containers[0].detached_source = Some("/mnt/usb/photos".into());
-    machine.expect(&["the file system of /mnt/usb/photos is no longer mounted"]);
+    machine.expect(&["container web (docker) needs a restart with /mnt/usb/photos mounted"]);
     machine.containers[0].health = ContainerHealth::Unhealthy;
     assert_eq!(kept_back(&machine), (0, 1));
     machine.ignore = vec!["w*".to_owned()];
