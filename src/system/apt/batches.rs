@@ -197,7 +197,7 @@ fn has_security_fix(group: &Plan) -> bool {
 /// Returns the updates that go together: those of one source package, all of the kernel, and shim with GRUB. Security
 /// fixes come first, and small groups before large ones. New packages come with those that need them, except for a
 /// kernel's, which nothing may depend on.
-fn group_by_source(plan: &Plan) -> Vec<Plan> {
+pub(super) fn group_by_source(plan: &Plan) -> Vec<Plan> {
     let source = |package: &PackageChange| package.source_version().name;
     let is_of_kernel = |package: &&PackageChange| {
         is_kernel_package(&package.name) || KernelPart::parse(&package.name).is_some()

@@ -50,6 +50,7 @@ mod pinned;
 pub(crate) mod program;
 pub mod reboot_flag;
 mod refresh;
+mod refused_downloads;
 mod release_info;
 pub mod release_upgrade;
 pub(crate) mod releases;

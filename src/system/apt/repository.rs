@@ -71,6 +71,11 @@ impl LocalRepository {
     }
 
     /// Returns the id of the plan that the repository belongs to.
+    /// A place for packages that are downloaded only to see whether that works.
+    pub(super) fn for_trial_download(layout: &SystemPathLayout, plan: &Plan) -> Self {
+        Self { dir: layout.state_dir().join("trial-download"), ..Self::for_stage(layout, plan) }
+    }
+
     #[must_use]
     pub fn id(&self) -> &PlanId {
         &self.id

@@ -20,7 +20,7 @@ use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 use super::{
     AptError, batches, broken_sources, duplicate_versions,
     kept_back::reasons,
-    named,
+    named, refused_downloads,
     releases::PolicyTable,
     removals,
     search::UpgradeSearch,
@@ -137,6 +137,8 @@ async fn resolve_under_rules(
     }
     if !only.is_empty() {
         found = named::keep_only_named(layout, found, only, phased).await?;
+    } else if request.release.is_none() {
+        found = refused_downloads::keep_back_refused_downloads(layout, found, phased).await?;
     }
     let found = batches::keep_first_batch(layout, found, request, phased).await?;
     found.named.iter().try_for_each(|named| named::refuse_if_kept_back(named, &found))?;

@@ -8,9 +8,8 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{plans, refusal::SimulationDifference, rollback_plan::RestoreMethod};
 
 use super::{
-    AptError, apt_get,
-    download::download_packages,
-    footprint, installed,
+    AptError, apt_get, footprint, installed,
+    refused_downloads::download_and_note_missed,
     repository::{self, LocalRepository},
     saved_packages,
     simulation::{SimulatedInstall, Simulation, is_apt_name_for},
@@ -27,7 +26,7 @@ pub async fn are_staged_packages_intact(layout: &SystemPathLayout, plan: &Plan) 
 pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), AptError> {
     let should_all_fit = space::make_room_for_stage(layout, plan).await?;
     let stage = LocalRepository::for_stage(layout, plan);
-    download_packages(layout, &stage).await?;
+    download_and_note_missed(layout, &stage).await?;
     apt_get::remove_private_apt_cache(layout)?;
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;

@@ -42,6 +42,20 @@ async fn an_archive_that_lost_a_file_fails_staging_and_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn a_file_that_cannot_be_downloaded_holds_up_only_its_own_update() {
+    let (archive, system) = system_with_updates();
+    let whole = check_for_plan(&system).await;
+    let (file, aside) = (archive.path().join("alpha_1.1_all.deb"), system.root().join("aside"));
+    fs::rename(&file, &aside).unwrap();
+    stage_plan_packages(&system.layout, &whole.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let rest = check_and_stage(&system).await;
+    let names = Vec::from_iter(rest.packages.iter().map(|package| &package.name));
+    assert_eq!(names, ["beta", "delta", "gamma"]);
+    fs::rename(&aside, &file).unwrap();
+    assert_eq!(check_and_stage(&system).await.id, whole.id);
+}
+
+#[tokio::test]
 async fn an_archive_that_swapped_a_file_fails_staging_and_leaves_nothing() {
     let (archive, system) = system_with_updates();
     let plan = check_for_plan(&system).await;

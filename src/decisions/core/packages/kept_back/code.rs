@@ -47,7 +47,7 @@ pub enum KeepBackCode {
     Pinned,
     /// The version is in the [quarantine](quarantine.md).
     Quarantined,
-    /// A hook or the package manager refused to install the version. It is tried again.
+    /// A hook or the package manager refused to install the version, or it cannot be downloaded. It is tried again.
     Refused,
     /// The machine's [channel](channels.md#nodes) does not offer this file.
     Release,
