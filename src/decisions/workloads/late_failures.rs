@@ -19,6 +19,8 @@ use crate::{
 /// A service that has failed this often in [`LOOP_WINDOW`] is in a loop, even if it runs just now.
 const FAILURES_OF_LOOP: usize = 3;
 const LOOP_WINDOW: SignedDuration = SignedDuration::from_mins(15);
+/// A loop has ended once the service has run for this long, and for three times as long as between its failures.
+const SHORTEST_RUN_AFTER_LOOP: SignedDuration = SignedDuration::from_mins(2);
 pub const AUTOMATIC_ROLLBACK_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns a message for each of `units` that worked when `record` was confirmed, and now has failed
@@ -56,11 +58,16 @@ pub(crate) fn describe_failure(
     events: &[WorkloadEvent],
     (since, now): (Timestamp, Timestamp),
 ) -> Option<String> {
-    let recent =
-        failure_times(unit, events, since).filter(|at| now.duration_since(*at) < LOOP_WINDOW);
+    let mut recent: Vec<Timestamp> = failure_times(unit, events, since).collect();
+    recent.retain(|at| now.duration_since(*at) < LOOP_WINDOW);
+    let longest_run = recent.array_windows().map(|[one, next]| next.duration_since(*one)).max();
+    let proof = SHORTEST_RUN_AFTER_LOOP.max(longest_run.unwrap_or_default() * 3);
+    if unit.active == "active" && recent.last().is_some_and(|at| now.duration_since(*at) > proof) {
+        recent.clear();
+    }
     // A start by hand resets the count of restarts, and the failures before it are over.
     let since_start = unit.restarts as usize + usize::from(unit.is_awaiting_restart());
-    let message = match recent.count().min(since_start) {
+    let message = match recent.len().min(since_start) {
         // It stays failed when a person masks or deletes it.
         _ if matches!(unit.load.as_str(), "masked" | "not-found") => return None,
         _ if unit.active == "failed" => describe_unit_failure(unit),
@@ -198,6 +205,8 @@ mod tests {
             (("active", "running"), 3, &three, true),
             (("activating", "auto-restart"), 2, &three, true),
             (("active", "running"), 3, &[(70, Failed), (80, Failed), (900, Failed)], false),
+            // Its file was repaired, and systemd's next attempt has worked.
+            (("active", "running"), 3, &[(700, Failed), (705, Failed), (710, Failed)], false),
             // A person has repaired and started it before its last crash.
             (("active", "running"), 1, &three, false),
         ] {
