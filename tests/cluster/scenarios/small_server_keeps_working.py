@@ -413,10 +413,12 @@ def crash_of_an_updated_init_script_is_rolled_back(server: Server) -> None:
     server.lab.repo.configuration("lab-legacy", "1.0", {"/etc/init.d/legacy": INIT_SCRIPT}, postinst)
     server.install("lab-legacy")
     server.lab.repo.configuration("lab-legacy", "2.0", {"/etc/init.d/legacy": f"{INIT_SCRIPT}# new\n"}, postinst)
-    server.update()
+    server.lab.publish()
+    node.rebootctl("apply", "--wait")
     last = node.state()["last"]
     node.script("systemctl kill legacy")
     assert "its daemon has ended" in (reason := server.await_end(last, "rolled-back")), reason
+    assert node.rebootctl("wait", check=False).returncode == 7
     assert node.processes("legacy.service") and server.quarantine(), status_text(node)
 
 

@@ -8,6 +8,7 @@ use crate::{
     cycle::{
         policy::Mode,
         quarantine::SuspectEvidence,
+        request::RequestOutcome,
         rollback::RollbackRequest,
         service::{LateFailure, OpenLateFailure},
         state::{CycleOutcome, FailureCause, Job, JobPurpose},
@@ -97,6 +98,10 @@ impl StateMachine<'_> {
                 order: None,
             });
             open.was_rollback_requested = true;
+            // `rebootctl wait` must no longer call the machine healthy.
+            for done in state.tracked_request.iter_mut().filter(|request| request.order.is_none()) {
+                done.has_ended &= done.outcome != Some(RequestOutcome::Done);
+            }
         }
     }
 
