@@ -108,6 +108,7 @@ def scenario(lab: Lab) -> None:
             lost_directory_accounts_are_rolled_back,
             broken_resolver_is_rolled_back,
             lost_zone_is_rolled_back,
+            update_that_ends_the_checks_is_named,
             reverted_update_is_reported,
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
@@ -262,6 +263,17 @@ def lost_zone_is_rolled_back(server: Server) -> None:
     server.add_kernel("rm /etc/nsd/nsd.conf.d/shop.conf; systemctl restart nsd", needs_reboot=False)
     assert "nsd.service no longer answers for the zone shop.test" in (reason := server.update("rolled-back")), reason
     assert "zone shop.test" in server.facts()
+
+
+def update_that_ends_the_checks_is_named(server: Server) -> None:
+    node, setting = server.node, "/etc/apt/apt.conf.d/99-proxy"
+    server.add_kernel(f"""echo 'Acquire::http::Proxy "http://127.0.0.1:9";' > {setting}""", needs_reboot=False)
+    server.update()
+    try:
+        said = node.rebootctl("check", check=False)
+        assert "none has worked since the last update" in said.stdout + said.stderr, said
+    finally:
+        node.run("rm", setting)
 
 
 def reverted_update_is_reported(server: Server) -> None:

@@ -13,7 +13,7 @@ use crate::{
         event::RecheckHint,
         policy::Policy,
         request::RequestOutcome,
-        state::StagedPlan,
+        state::{CycleOutcome, StagedPlan},
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
@@ -21,6 +21,9 @@ use crate::{
     reboot::rate_limit::already_rebooted_for,
 };
 
+/// An update may have dropped the certificate of a mirror, for example.
+const NO_CHECK_SINCE_UPDATE: &str =
+    "; none has worked since the last update, which `rebootctl rollback` undoes";
 /// The delay before retrying after the first failed check. It doubles with each further failure.
 const FIRST_UPDATE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(20);
 /// The longest delay before retrying a failed check.
@@ -116,10 +119,13 @@ impl StateMachine<'_> {
                 );
             }
             (PreparationTask::Checking { .. }, EffectOutcome::Failed(error)) => {
-                self.fail_update_preparation(
-                    VerdictCode::CheckFailed,
-                    &format!("the check failed: {error}"),
-                );
+                let is_first_since_update = self.state.last.as_ref().is_some_and(|last| {
+                    (last.ended, last.plan.is_some()) == (CycleOutcome::Done, true)
+                        && self.state.preparation.last_ok < Some(last.at)
+                });
+                let hint = if is_first_since_update { NO_CHECK_SINCE_UPDATE } else { "" };
+                let text = format!("the check failed: {error}{hint}");
+                self.fail_update_preparation(VerdictCode::CheckFailed, &text);
             }
             (PreparationTask::Staging { plan, choice, .. }, EffectOutcome::Staged) => {
                 self.state.staged = Some(StagedPlan { plan, at: self.now.wall, choice });
