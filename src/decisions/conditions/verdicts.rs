@@ -110,7 +110,7 @@ verdict_codes! {
     /// An update needs you, and the text says why: it [converts data](data.md), a hook or dpkg has
     /// refused it, [container images](container-images.md) or [snaps](snaps.md) cannot be
     /// installed, no [canary](canaries.md) has the package, a service is starting without a time
-    /// limit, or the version failed here before lockkeeper 0.3.
+    /// limit, the machine has lost its `strategy`, or the version failed here before lockkeeper 0.3.
     UpdateWaits = "update-waits", Stuck, "an update needs you", holding(Updates);
     /// The agent cannot write its state. The machine stays as it is, and nothing begins until there
     /// is space.

@@ -110,6 +110,7 @@ def scenario(lab: Lab) -> None:
             lost_zone_is_rolled_back,
             update_that_ends_the_checks_is_named,
             reverted_update_is_reported,
+            purged_setup_is_reported,
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
             backup_keeps_its_service_stopped,
@@ -292,6 +293,19 @@ def reverted_update_is_reported(server: Server) -> None:
     node.script("apt-mark hold netbase")
     node.look()
     assert not is_reported(), node.explain()
+
+
+def purged_setup_is_reported(server: Server) -> None:
+    """As Puppet does with `purge => true`."""
+    node = server.node
+    server.add_kernel(needs_reboot=False)
+    server.update()
+    node.script("mv /etc/lockkeeper/conf.d/10-init.toml /root; systemctl reload lockkeeperd")
+    try:
+        node.look()
+        assert "sets a strategy any more" in status_text(node), status_text(node)
+    finally:
+        node.script("mv /root/10-init.toml /etc/lockkeeper/conf.d; systemctl reload lockkeeperd")
 
 
 def bypassed_quarantine_is_reported(server: Server) -> None:

@@ -1,5 +1,6 @@
 //! Says with each check what the services would do to the next update.
 
+use lockkeeper_config::{load_config, origin::ValueOrigin};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     glob::matches_any_glob,
@@ -12,7 +13,9 @@ use lockkeeper_workloads::{
     suspect_packages::FileRole,
 };
 
-use super::{attribution::find_files_and_owners, record::add_processes};
+use super::{
+    attribution::find_files_and_owners, record::add_processes, service_memory::load_memory,
+};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// Reports the services that may never finish starting, and those that `plan` restarts with a configuration
@@ -29,6 +32,9 @@ pub(crate) async fn find_forewarnings(
     };
     units.retain(|name, _| !matches_any_glob(&context.ignore, name));
     let mut verdicts: Vec<Verdict> = endless_start_verdicts(&units, now).collect();
+    if load_memory(context).verified.is_some() {
+        verdicts.extend(find_lost_strategy(context));
+    }
     let Some(plan) = plan else { return Ok(verdicts) };
     let mut record = WorkloadRecord::new(String::new(), now, &units, &[]);
     add_processes(context, &mut record, &units);
@@ -46,4 +52,13 @@ pub(crate) async fn find_forewarnings(
         Verdict::new(VerdictCode::StaleRestart, text)
     }));
     Ok(verdicts)
+}
+
+/// For a machine that has had updates. Configuration management may purge the file that `init` or `join` has written.
+fn find_lost_strategy(context: &ExecutorContext) -> Option<Verdict> {
+    let config = load_config(&context.config_root).ok()?;
+    let text = "no file in /etc/lockkeeper sets a strategy any more, so nothing is installed: run \
+                `rebootctl init` or `join` again, or set strategy = \"off\"";
+    (config.origin_of_key("strategy") == Some(&ValueOrigin::BuiltIn))
+        .then(|| Verdict::new(VerdictCode::UpdateWaits, text))
 }
