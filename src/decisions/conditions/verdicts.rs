@@ -306,7 +306,7 @@ verdict_codes! {
     /// back.
     Rehearsed = "rehearsed", Normal, "rehearsed";
     /// These services were restarted at the end of the last update, because it had replaced files
-    /// that they used.
+    /// that they used. Or systemd has [killed one](blockers.md#workers-and-busy-runners) that was slow to stop.
     Restarted = "restarted", Normal, "restarted";
 
     // # Something is to be done, but not now

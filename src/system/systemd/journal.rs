@@ -1,7 +1,7 @@
 //! Reads from the journal which units were started, were stopped on request, completed or failed.
 //! The journal is needed because systemd may unload a unit once it has ended.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_core::error::format_error_chain;
@@ -69,6 +69,21 @@ impl Systemd {
         arguments.extend(messages);
         arguments.extend(units.iter().map(|unit| format!("{field}={unit}")));
         read_journal(arguments).await.lines().filter_map(parse_unit_event).collect()
+    }
+}
+
+impl Systemd {
+    /// Returns the system units that systemd has ended in this period, because they took too long to stop or start.
+    pub async fn units_timed_out(&self, since: Timestamp, until: Timestamp) -> BTreeSet<String> {
+        let arguments = vec![
+            format!("--since=@{}", since.as_second()),
+            format!("--until=@{}", until.as_second()),
+            format!("MESSAGE_ID={UNIT_FAILED_MESSAGE_ID}"),
+            "_PID=1".to_owned(),
+            "UNIT_RESULT=timeout".to_owned(),
+        ];
+        let entries = read_journal(arguments).await;
+        entries.lines().filter_map(parse_unit_event).map(|event| event.name).collect()
     }
 }
 

@@ -113,6 +113,7 @@ def scenario(lab: Lab) -> None:
             purged_setup_is_reported,
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
+            killed_worker_is_named,
             backup_keeps_its_service_stopped,
             command_through_sudo_is_awaited,
             run_of_puppet_is_awaited,
@@ -338,6 +339,19 @@ def drained_service_is_checked(server: Server) -> None:
         assert node.processes("worker.service"), server.processes()
     finally:
         node.script("rm /etc/lockkeeper/hooks.d/*/10-worker; systemctl disable -q --now worker")
+
+
+def killed_worker_is_named(server: Server) -> None:
+    node = server.node
+    node.write("/etc/systemd/system/busy.service", "[Service]\nExecStart=/bin/sleep infinity\nKillSignal=SIGCONT\nTimeoutStopSec=1\n")
+    node.script("systemctl start busy")
+    try:
+        server.add_kernel()
+        server.update()
+        node.look()
+        assert any("systemd has killed busy.service" in verdict["text"] for verdict in node.verdicts()), node.explain()
+    finally:
+        node.script("systemctl stop busy; systemctl reset-failed")
 
 
 def assert_is_awaited(server: Server, name: str, invariant: Callable[[], object]) -> None:

@@ -1,10 +1,11 @@
-//! Says with each check what the services would do to the next update.
+//! Says with each check what would go wrong at the next update.
 
-use lockkeeper_config::{load_config, origin::ValueOrigin};
+use lockkeeper_config::{ValueOrigin, load_config};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     glob::matches_any_glob,
     packages::plan::Plan,
+    text::abbreviated_list,
 };
 use lockkeeper_host::clock;
 use lockkeeper_workloads::{
@@ -16,7 +17,11 @@ use lockkeeper_workloads::{
 use super::{
     attribution::find_files_and_owners, record::add_processes, service_memory::load_memory,
 };
-use crate::{context::ExecutorContext, error::WorkloadError};
+use crate::{
+    changes::{store::ConfirmedChange, watched},
+    context::ExecutorContext,
+    error::WorkloadError,
+};
 
 /// Reports the services that may never finish starting, and those that `plan` restarts with a configuration
 /// that they have not read yet.
@@ -32,6 +37,7 @@ pub(crate) async fn find_forewarnings(
     };
     units.retain(|name, _| !matches_any_glob(&context.ignore, name));
     let mut verdicts: Vec<Verdict> = endless_start_verdicts(&units, now).collect();
+    verdicts.extend(find_killed_services(context).await);
     if load_memory(context).verified.is_some() {
         verdicts.extend(find_lost_strategy(context));
     }
@@ -61,4 +67,18 @@ fn find_lost_strategy(context: &ExecutorContext) -> Option<Verdict> {
                 `rebootctl init` or `join` again, or set strategy = \"off\"";
     (config.origin_of_key("strategy") == Some(&ValueOrigin::BuiltIn))
         .then(|| Verdict::new(VerdictCode::UpdateWaits, text))
+}
+
+/// A queue worker that systemd kills loses its task, and will do so again.
+async fn find_killed_services(context: &ExecutorContext) -> Option<Verdict> {
+    let ConfirmedChange { record, at, .. } = watched::load(context).ok()?.into_iter().next()?;
+    let mut killed = context.systemd.units_timed_out(record.taken, at).await;
+    killed.retain(|name| {
+        record.units.iter().any(|unit| unit.name == *name && unit.program.is_some())
+    });
+    let text = format!(
+        "systemd has killed {} during the last update, after a timeout: if a task was lost, raise TimeoutStopSec=",
+        abbreviated_list(killed.iter().map(String::as_str), 3)
+    );
+    (!killed.is_empty()).then(|| Verdict::new(VerdictCode::Restarted, text))
 }
