@@ -113,6 +113,7 @@ def scenario(lab: Lab) -> None:
             purged_setup_is_reported,
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
+            rollback_starts_an_accepted_service,
             killed_worker_is_named,
             backup_keeps_its_service_stopped,
             command_through_sudo_is_awaited,
@@ -339,6 +340,24 @@ def drained_service_is_checked(server: Server) -> None:
         assert node.processes("worker.service"), server.processes()
     finally:
         node.script("rm /etc/lockkeeper/hooks.d/*/10-worker; systemctl disable -q --now worker")
+
+
+def rollback_starts_an_accepted_service(server: Server) -> None:
+    """The update breaks the service's next start, which comes with a later reboot."""
+    node, start = server.node, "ExecStartPre=/bin/test ! -e /etc/lab-broken\nExecStart=/bin/sleep infinity"
+    node.write("/etc/systemd/system/late.service", f"[Service]\n{start}\n[Install]\nWantedBy=multi-user.target\n")
+    node.script("systemctl enable -q --now late")
+    try:
+        server.add_kernel("touch /etc/lab-broken", needs_reboot=False)
+        server.update()
+        node.rebootctl("reboot", "--now")
+        until("the reboot has failed", lambda: node.boot_id and node.status() and node.phase() == "failed", 150, 0.5)
+        node.rebootctl("accept", "--reason", "to roll back")
+        until("the machine is back in service", lambda: node.phase() == "steady", 30, 0.5, node.explain)
+        node.rebootctl("rollback", "--now", "--yes", "--wait")
+        assert node.processes("late.service"), status_text(node)
+    finally:
+        node.script("rm -f /etc/lab-broken; systemctl disable -q --now late")
 
 
 def killed_worker_is_named(server: Server) -> None:

@@ -9,7 +9,7 @@ use std::{
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     error::format_error_chain,
-    health::{HealthReport, is_system_unit},
+    health::{HealthReport, is_system_service, is_system_unit},
     reboot::stale::StaleRestartMode,
 };
 use lockkeeper_host::clock;
@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use super::{
     attribution::{Attribution, SuspectPackageCache},
     record_file,
+    service_memory::load_memory,
 };
 use crate::{
     baseline::BaselineViolation, context::ExecutorContext, error::WorkloadError, reboot::stale,
@@ -47,10 +48,24 @@ pub(crate) async fn restart_services_of_update(
     if before.is_empty() {
         return Ok(());
     }
+    start_accepted_services(context).await?;
     let mut unchanged = main_processes(context).await?;
     unchanged.retain(|name, process| before.get(name) == Some(process));
     let names = services_of_update(context, unchanged.into_keys().collect()).await;
     stale::restart_where_allowed(context, &names, context.services.restart, AFTER_ROLLBACK).await
+}
+
+/// An administrator who has accepted a service's failure may be rolling back to repair it.
+async fn start_accepted_services(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let mut names = Vec::from_iter(load_memory(context).accepted);
+    names.retain(|name| is_system_service(name));
+    let units = context.systemd.read_units(&names).await?.into_values();
+    let failed = units.filter(|unit| unit.active == "failed" && unit.file_state == "enabled");
+    let daemons = failed.filter(|unit| unit.service_type != "oneshot");
+    let names = Vec::from_iter(daemons.map(|unit| unit.name));
+    context.systemd.reset_failed_units(&names).await?;
+    context.systemd.start_units(&names, RESTART_DELAY).await?;
+    Ok(())
 }
 
 /// Returns those of `services` whose program or unit file belongs to a rolled-back package.
