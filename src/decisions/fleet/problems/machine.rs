@@ -25,6 +25,8 @@ use crate::{
 
 /// After this long, a silence causes a message.
 const PASSING_TROUBLE: SignedDuration = SignedDuration::from_mins(30);
+/// Longer than a restart of the agent or of the hub takes.
+const SILENCE_AFTER_REBOOT: Duration = Duration::from_mins(5);
 const LARGE_CLOCK_LAG: SignedDuration = SignedDuration::from_hours(24);
 const LARGE_CLOCK_LEAD: SignedDuration = SignedDuration::from_hours(36);
 /// Longer than the wait for a monthly maintenance window.
@@ -99,6 +101,12 @@ fn find_failure(machine: &FleetMachine) -> Option<Symptom> {
     let down = || symptom(ProblemKind::Down, Severity::Critical, since, machine.status_line());
     (since.is_some() || (machine.record.phase == "failed" && !will_roll_back))
         .then(|| Symptom { verdict: Some(VerdictCode::Failed), ..down() })
+}
+
+/// Returns whether `machine` has fallen silent after its reboot, as when a cloud has terminated it.
+pub(super) fn has_vanished_in_cycle(machine: &FleetMachine) -> bool {
+    ["restoring", "verifying", "confirming"].contains(&machine.record.phase.as_str())
+        && machine.silent_secs > Some(SILENCE_AFTER_REBOOT.as_secs())
 }
 
 fn find_silence(machine: &FleetMachine, now: Timestamp) -> Option<Symptom> {

@@ -16,7 +16,7 @@ use lockkeeper_core::{
 };
 use serde::Serialize;
 
-use self::machine::{Symptom, find_missing_channel, find_symptoms, symptom};
+use self::machine::{Symptom, find_missing_channel, find_symptoms, has_vanished_in_cycle, symptom};
 pub use self::step::NextStep;
 use super::overview::Fleet;
 use crate::availability::{IS_OUT_OF_SERVICE, Member, members_of};
@@ -119,9 +119,12 @@ pub fn find_problems(
             && holder.expected_secs > 0
             && silence > Some(holder.expected_secs)
     };
-    for (holder, groups) in
-        holders.values().filter(|(holder, _)| holder.overdue || is_missed(holder))
-    {
+    let is_late = |holder: &LockSlotHolder| {
+        holder.overdue
+            || is_missed(holder)
+            || fleet.machines.get(&holder.node).is_some_and(has_vanished_in_cycle)
+    };
+    for (holder, groups) in holders.values().filter(|(holder, _)| is_late(holder)) {
         add_overdue_holder(&mut found, fleet, holder, groups);
     }
     let halts = fleet.groups.iter().filter_map(|(group, view)| {
@@ -187,6 +190,9 @@ fn add_overdue_holder<'a>(
     });
     let held = if fleet.is_standalone {
         "has been out of service for longer than expected".to_owned()
+    } else if !holder.overdue && fleet.machines.get(&holder.node).is_some_and(has_vanished_in_cycle)
+    {
+        format!("has stopped reporting, and keeps its slot in {}", groups.join(" and "))
     } else {
         format!("has held its slot in {} for longer than expected", groups.join(" and "))
     };

@@ -143,6 +143,8 @@ fn silence_is_expected_only_of_a_machine_in_its_cycle() {
         (3600, false, "steady", "not-reporting warning"),
         (23 * 86_400, false, "steady", "not-reporting warning!"),
         (3600, true, "rebooting", ""),
+        (120, true, "verifying", ""),
+        (400, true, "verifying", "not-back/a critical!"),
         (60, false, "rebooting", "not-back/a critical!"),
     ] {
         let mut fleet = Fleet::default();
