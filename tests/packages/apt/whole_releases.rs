@@ -113,6 +113,28 @@ async fn a_hold_excuses_the_packages_that_need_the_held_one_but_a_missing_depend
 }
 
 #[tokio::test]
+async fn a_hold_on_one_of_two_packages_that_go_together_does_not_stop_the_release() {
+    for held in ["server", "common"] {
+        let fixture = ChannelFixture::new().await;
+        let pair = |version: &str| {
+            let server =
+                Package::new("server", version).field("Depends", &format!("common (= {version})"));
+            [server, Package::new("common", version)]
+        };
+        fixture.archive.publish(&pair("1.0"));
+        fixture.node.apt(&["update"]);
+        fixture.node.apt(&["install", "server"]);
+        fixture.archive.publish(&pair("1.1"));
+        fixture.node.apt_mark(&["hold", held]);
+        let release = [("alpha", "1.1"), ("common", "1.1"), ("server", "1.1")];
+        fixture.publish_release("1.0.0", &release).await;
+        let (report, release) = fixture.check().await;
+        assert_eq!(release.unavailable, [""; 0], "{held}");
+        assert_eq!(version_changes(&report.plan.unwrap()), ["alpha 1.0 1.1"], "{held}");
+    }
+}
+
+#[tokio::test]
 async fn a_lower_release_replaces_a_recalled_one_unless_that_needs_a_downgrade() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("20260.7.0", &[("alpha", "1.2"), ("beta", "1.1")]).await;

@@ -27,10 +27,14 @@ pub(crate) async fn refine_keep_back_reasons(
         .collect();
     let has_release = rules.release.is_some();
     let limit = if has_release { MAX_SIMULATIONS_FOR_RELEASE } else { MAX_KEPT_BACK_SIMULATIONS };
+    let mut obstacles = Vec::new();
     for index in indexes.into_iter().take(limit) {
-        let result = simulate_kept_back_install(layout, &kept[index], use_pins).await?;
-        if has_release && lacks_a_dependency(&result, kept) {
-            kept[index].why.code = KeepBackCode::Unmet;
+        let result = simulate_kept_back_install(layout, &kept[index], kept, use_pins).await?;
+        if has_release {
+            obstacles.push((index, result.clone()));
+            if lacks_a_dependency(&result, kept) {
+                kept[index].why.code = KeepBackCode::Unmet;
+            }
         }
         if let Some(why) = blame_extra_packages(search, &result, kept) {
             kept[index].why = why;
@@ -40,10 +44,28 @@ pub(crate) async fn refine_keep_back_reasons(
             kept[index].why = why;
         }
     }
+    // A release goes on without the packages that a hold keeps back, however indirectly.
+    while let Some(at) = obstacles.iter().position(|(_, result)| is_due_to_rules(result, kept)) {
+        kept[obstacles.swap_remove(at).0].why.code = KeepBackCode::Needs;
+    }
     Ok(())
 }
 
+/// Returns whether only the administrator's rules for other packages are in the way.
+fn is_due_to_rules(result: &KeptBackInstallSimulation, others: &[KeptBackPackage]) -> bool {
+    match result {
+        KeptBackInstallSimulation::UnmetDependencies(needs) => {
+            !needs.is_empty() && !lacks_a_dependency(result, others)
+        }
+        KeptBackInstallSimulation::Removes(names) => names.iter().any(|name| {
+            let is_meant = |other: &KeptBackPackage| name.split(':').next() == Some(&other.name);
+            others.iter().any(|other| is_meant(other) && other.why.code.is_by_admin())
+        }),
+    }
+}
+
 /// The result of simulating the installation of a single kept-back update.
+#[derive(Clone)]
 enum KeptBackInstallSimulation {
     /// The installation would remove these packages. The list is empty if nothing blocks it.
     Removes(Vec<String>),
@@ -55,6 +77,7 @@ enum KeptBackInstallSimulation {
 async fn simulate_kept_back_install(
     layout: &SystemPathLayout,
     entry: &KeptBackPackage,
+    others: &[KeptBackPackage],
     use_pins: bool,
 ) -> Result<KeptBackInstallSimulation, AptError> {
     let exact = format!("{}:{}={}", entry.name, entry.arch, entry.version);
@@ -64,6 +87,14 @@ async fn simulate_kept_back_install(
     }
     let done = command.args(["-s", "install", &exact]).run_unchecked().await?;
     if !done.status.success() {
+        // apt does not remove a package on hold, and names that one's dependency instead.
+        let is_broken = |name: &str| done.stdout.contains(&format!("\n {name} : "));
+        let held = others
+            .iter()
+            .find(|other| other.why.code == KeepBackCode::Held && is_broken(&other.name));
+        if let Some(held) = held.filter(|_| !is_broken(&entry.name)) {
+            return Ok(KeptBackInstallSimulation::Removes(vec![held.name.clone()]));
+        }
         return Ok(KeptBackInstallSimulation::UnmetDependencies(parse_unmet_dependencies(
             &done.stdout,
             &entry.name,
