@@ -18,7 +18,7 @@ use semver::Version;
 use super::{
     allowed::{AllowedPackages, ReleaseVersionMismatch},
     choose::ReleaseDirection,
-    journal::{Leftover, UndoTarget},
+    journal::{Installation, Leftover, ReleaseJournal, UndoTarget},
     signed_index::KeptPackages,
 };
 
@@ -159,6 +159,38 @@ impl AllowedPackages {
             })
         };
         self.undo.targets.iter().filter_map(leftover).collect()
+    }
+
+    /// Returns the packages to which an earlier release has given a newer version than `release` has, as after a recall
+    /// without `--back-to`.
+    #[must_use]
+    pub fn versions_of_recalled_releases(
+        &self,
+        release: &Version,
+        afterwards: &BTreeMap<String, String>,
+        journal: &ReleaseJournal,
+    ) -> Vec<Leftover> {
+        let leftover = |mismatch: ReleaseVersionMismatch<'_>| {
+            let ReleaseVersionMismatch { package, installed, wanted } = mismatch;
+            let name = &wanted.name;
+            let has_brought = |installation: &&Installation| {
+                let mut changes = installation.changes.iter();
+                changes
+                    .any(|change| change.name == *name && change.to.as_deref() == Some(installed))
+            };
+            let from = &journal.installations.iter().rfind(has_brought)?.release;
+            (is_newer(&mismatch) && !only_goes_forward(name) && from < release).then(|| Leftover {
+                release: release.clone(),
+                package: package.to_owned(),
+                version: Some(installed.to_owned()),
+                text: format!(
+                    "{name} {installed} from {from} stays until a newer one comes, or you \
+                     install {} with apt",
+                    wanted.version
+                ),
+            })
+        };
+        self.version_mismatches(afterwards).into_iter().filter_map(leftover).collect()
     }
 
     /// Reports those of the `leftovers` that are still as the recalled release has left them.

@@ -335,6 +335,10 @@ impl ChannelOffer {
         Ok(())
     }
 
+    pub(super) const fn runs_recalled_release(&self) -> bool {
+        self.recalled.is_some()
+    }
+
     /// Returns the allowed release, if any.
     #[must_use]
     pub fn allowed_release(&self) -> Option<&PlanSourceRelease> {

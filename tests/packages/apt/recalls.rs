@@ -162,6 +162,23 @@ async fn a_package_that_cannot_go_back_is_reported_until_it_has_changed() {
 }
 
 #[tokio::test]
+async fn a_recalled_version_is_reported_until_a_later_release_has_a_newer_one() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.0")]).await;
+    fixture.update().await;
+    fixture.edit_offers(|offers| offers[0].recalled = Some("leaks".to_owned())).await;
+    for (release, alpha, beta, is_reported) in [
+        ("2.0.0", "1.0", "1.1", true),
+        ("3.0.0", "1.0", "1.2", true),
+        ("4.0.0", "1.2", "1.2", false),
+    ] {
+        fixture.publish_release(release, &[("alpha", alpha), ("beta", beta)]).await;
+        let said = concern(&fixture.update().await, "release-recalled");
+        assert_eq!(said.contains("alpha 1.1 from 1.0.0 stays"), is_reported, "{release}: {said}");
+    }
+}
+
+#[tokio::test]
 async fn without_a_record_the_two_releases_are_compared() {
     let fixture = ChannelFixture::new().await;
     fixture.archive.publish(&kernels());
