@@ -81,7 +81,11 @@ impl Blame {
         blame.judge_releases(catalog, state);
         blame.note_rollbacks(catalog, followers, state);
         for (release, withdrawal) in &mut state.withdrawn {
-            if withdrawal.suspects.iter().any(|named| blame.left_out.contains_key(named)) {
+            let by_binary =
+                catalog.entries(release).filter(|one| blame.left_out.contains_key(&one.binary()));
+            let sources: BTreeSet<NamedVersion> = by_binary.map(IndexEntry::source).collect();
+            let is_named = |one| blame.left_out.contains_key(one) || sources.contains(one);
+            if withdrawal.suspects.iter().any(is_named) {
                 withdrawal.suspects.clear();
             }
             state.failed.entry(release.clone()).or_insert_with(|| format!("it {}", withdrawal.why));

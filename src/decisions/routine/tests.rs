@@ -498,6 +498,20 @@ fn versions_that_a_person_has_taken_back_do_not_return_until_the_bad_one_is_name
 }
 
 #[test]
+fn the_bad_version_of_a_recall_can_be_named_by_its_binary_package() {
+    let mut world = World::new();
+    world.offer("a=2 b=2;Source:other");
+    world.pass(10);
+    world.listings[0].recall_release(&Version::new(2027, 1, 1), "slow", None, world.now).unwrap();
+    world.pass(10);
+    world.assert_says("problem: left out: a 2, other 2");
+    let named = [NamedVersion::new("b", "2")];
+    world.quarantine.entries.push(QuarantineEntry::new(named, None, ("root", "slow"), world.now));
+    world.pass(200);
+    assert_eq!(world.updated(2), "a=2");
+}
+
+#[test]
 fn the_recall_of_the_first_release_leaves_out_what_the_other_machines_lack() {
     let mut world = World::without_releases();
     world.offer("a=2 b=2");

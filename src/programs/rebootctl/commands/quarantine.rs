@@ -72,7 +72,7 @@ async fn add_named(
             (Some(offered), _) => offered,
             (None, Some(version)) => {
                 eprintln!(
-                    "note: no such update is known here, so check the spelling: {}",
+                    "note: {} is not pending on this machine, so it is taken as typed",
                     sanitize_to_one_line(typed)
                 );
                 NamedVersion::new(name, version)
