@@ -6,7 +6,7 @@ use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_fleet::{documents::DocumentId, duplicates::duplicate_machine_id_message};
 use lockkeeper_host::node;
-use lockkeeper_lock::{DocumentDir, LockStore, NodeRecord, configured};
+use lockkeeper_lock::{DocumentDir, LockStore, LockStoreError, NodeRecord, configured};
 use tokio::{
     sync::{mpsc::UnboundedSender, watch},
     time::Instant,
@@ -140,7 +140,7 @@ async fn run_node_record_publisher(
     losses: watch::Sender<u64>,
     inputs: UnboundedSender<DriverInput>,
 ) {
-    let (mut tries, mut known_duplicates) = (0, Vec::new());
+    let (mut tries, mut known_duplicates, mut is_refused) = (0, Vec::new(), false);
     loop {
         let Some(item) = pending.borrow_and_update().clone() else {
             if pending.changed().await.is_err() {
@@ -148,7 +148,19 @@ async fn run_node_record_publisher(
             }
             continue;
         };
-        let pause = match item.store.publish_node_record(&node, &item.record).await {
+        let published = item.store.publish_node_record(&node, &item.record).await;
+        // A hub lets a clone read the lock with its template's token, and would refuse it only in its window.
+        let refusal = published.as_ref().err().filter(|error| {
+            matches!(*item.store, LockStore::FleetLock(_))
+                && !matches!(error, LockStoreError::Unreachable { .. })
+        });
+        if std::mem::replace(&mut is_refused, refusal.is_some()) != is_refused {
+            let code = VerdictCode::LockStoreUnreachable;
+            let text = refusal.map(|why| format!("the hub refuses this machine's reports: {why}"));
+            let _ =
+                inputs.send(DriverInput::Warning(code, text.map(|text| Verdict::new(code, text))));
+        }
+        let pause = match published {
             Ok(duplicates) => {
                 if duplicates != known_duplicates {
                     known_duplicates.clone_from(&duplicates);

@@ -4,6 +4,7 @@ One node answers init's questions on a terminal, joins a hub on itself, renews i
 and moves to an etcd with client certificates. No secret reaches its journal.
 """
 
+import hmac
 import json
 import shutil
 import subprocess
@@ -139,7 +140,23 @@ def join_the_hub(lab: Lab, node: Node) -> str:
     assert (status["strategy"], status["groups"], status["locks"][0]["error"]) == ("fleet-lock", ["web"], None), status
     assert_secret(node, "hub-token")
     assert_unchanged(node, *from_file(node, string))
+    clone_is_told(node, string)
     return string
+
+
+def clone_is_told(node: Node, string: str) -> None:
+    """The machine gets the token of another, as a clone has."""
+    template = "a" * 32
+    signature = hmac.new(string.rsplit("/", 1)[1].encode(), template.encode(), "sha256").hexdigest()
+    node.script(f"echo {template}.{signature} > /etc/lockkeeper/hub-token; systemctl restart lockkeeperd")
+
+    def is_told() -> bool:
+        return any("belongs to a machine with another id" in verdict["text"] for verdict in node.verdicts())
+
+    until("the agent reports the refusal", is_told, 30, 0.5, node.explain)
+    assert_refused(node, 1, "the token of another", "join", "--group", "web")
+    node.rebootctl(*from_file(node, string))
+    until("the refusal has ended", lambda: not is_told(), 30, 0.5, node.explain)
 
 
 def etcd_options(lab: Lab) -> list[str]:

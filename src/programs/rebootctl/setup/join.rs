@@ -14,7 +14,10 @@ use lockkeeper_lock::{
     LockStore, LockStoreError, configured,
     fleetlock::{
         HUB_ADDRESSES_FILE,
-        join::{JoinString, VERIFIED_BY_CA, certificate_fingerprint, machine_token},
+        join::{
+            JoinString, VERIFIED_BY_CA, certificate_fingerprint, machine_token,
+            node_id_in_machine_token,
+        },
     },
 };
 
@@ -66,6 +69,11 @@ pub(super) async fn plan_join(
             hub_access(string, args.credentials.cacert.as_deref(), &current.fleet_lock).await?
         }
         None if !args.endpoint.is_empty() => etcd_access(args)?,
+        None if has_token_of_another_machine(current) => {
+            let why =
+                "this machine has the token of another, as a clone does: give the join string, too";
+            return Err(CliError::failed(why));
+        }
         None if current.is_in_fleet() => LockAccess::default(),
         None => {
             let why =
@@ -95,6 +103,18 @@ pub(super) async fn plan_join(
     plan.obsolete.push(Path::new(AGENT_STATE_DIR).join(HUB_ADDRESSES_FILE));
     plan.files.extend(files.into_iter().chain(drop_in));
     Ok(())
+}
+
+fn has_token_of_another_machine(settings: &Settings) -> bool {
+    let file = settings
+        .fleet_lock
+        .token_file
+        .as_ref()
+        .filter(|_| settings.strategy == Strategy::FleetLock);
+    let token = file.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+    node_id_in_machine_token(token.trim())
+        .zip(node::read_own_node_id().ok())
+        .is_some_and(|(id, own)| id != own)
 }
 
 /// No error quotes an argument: a misplaced join string would end up in a log.
