@@ -34,6 +34,9 @@ backend web
     server web-1 127.0.0.1:8091
 backend spare
     server web-1 127.0.0.1:8091 disabled
+backend pair
+    server web-1 127.0.0.1:8091
+    server web-2 127.0.0.1:8091 disabled
 """
 # Clients that come back to the same server as long as it takes them, and are never all gone.
 REGULARS = "[Service]\nExecStart=/bin/sh -c 'for i in 1 2 3; do while :; do { echo hi; sleep 1; } | socat -t 0 - TCP:127.0.0.1:8090 || sleep 0.3; done & sleep 0.3; done; wait'\nStandardOutput=null\nStandardError=null\n[Install]\nWantedBy=multi-user.target\n"
@@ -111,6 +114,7 @@ def scenario(lab: Lab) -> None:
     assert not list(node.path("/var/lib/lockkeeper-hooks").iterdir()), "nothing is remembered any more"
 
     enabled_at_run_time(node)
+    last_server_stays(node)
     admins(node)
     before = looks(node)
     run(node, "stop-containers", "pre-reboot")
@@ -211,6 +215,15 @@ def enabled_at_run_time(node: Node) -> None:
         node.run("env", f"LOCKKEEPER_HOOK={point}", "LOCKKEEPER_HOOKS_CONF=/etc/spare.conf", "/usr/share/lockkeeper/hooks/haproxy")
         state = node.script(f"echo show servers state spare | socat - {SOCKET} | awk '$4 == \"web-1\" {{ print $7 }}'")
         assert state.strip() == expected, (point, state)
+
+
+def last_server_stays(node: Node) -> None:
+    node.write("/etc/pair.conf", 'HAPROXY_SERVERS="pair/web-1"\n')
+    hook = ("LOCKKEEPER_HOOKS_CONF=/etc/pair.conf", "/usr/share/lockkeeper/hooks/haproxy")
+    assert "last working server" in node.run("env", "LOCKKEEPER_HOOK=pre-apply", *hook, check=False).stderr
+    node.script(f"echo 'set server pair/web-2 state ready' | socat - {SOCKET}")
+    for point in ("pre-apply", "in-service"):
+        node.run("env", f"LOCKKEEPER_HOOK={point}", *hook)
 
 
 def admins(node: Node) -> None:
