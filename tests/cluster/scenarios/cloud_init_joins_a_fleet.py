@@ -22,6 +22,20 @@ def scenario(lab: Lab) -> None:
     provision(lab, join, "web-12", "provisioning")
     # There, one process runs all stages of cloud-init.
     provision(lab, join, "web-13", "provisioning-13")
+    freeze_is_respected(lab, join)
+
+
+def freeze_is_respected(lab: Lab, join: str) -> None:
+    hub = lab.nodes[0]
+    lab.install([hub], ["lockkeeper"])
+    hub.script("lockkeeper-hub init --join")
+    hub.rebootctl("config", "set", "freeze", "2020-01-01..2099-01-01", "--fleet", "--reason", "sale")
+    node = fresh_node(lab, "in-freeze", user_data(lab, join).replace("  - rebootctl run -- true\n", ""), "provisioning")
+    node.path("/etc/apt/sources.list.d/lab.sources").unlink()
+    node.start()
+    result = until("cloud-init ends", lambda: node.read("/var/lib/cloud/data/result.json"), 120, 0.5, lambda: node.read(LOG))
+    assert json.loads(result)["v1"]["errors"] == [], f"{result}\n{node.read(LOG)}"
+    assert json.loads(node.rebootctl("wait", "--json").stdout)["outcome"] == "nothing-to-do"
 
 
 def provision(lab: Lab, join: str, name: str, kind: str) -> None:

@@ -132,8 +132,13 @@ async fn change_setting(
     }
     eprint!("{}", format_ended_freezes(&asked));
     let changed = before.values != after.values;
-    let when =
-        if changed { "machines with lockkeeper 0.3 or later follow within a minute\n" } else { "" };
+    let when = match (changed, key.as_str()) {
+        (false, _) => "",
+        (true, "window") => {
+            "machines with lockkeeper 0.3 or later follow within a minute, unless they have a window of their own\n"
+        }
+        (true, _) => "machines with lockkeeper 0.3 or later follow within a minute\n",
+    };
     output.print_change(changed, &(text + when))
 }
 

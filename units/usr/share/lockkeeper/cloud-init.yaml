@@ -16,10 +16,13 @@ write_files:
 packages: [lockkeeper]
 runcmd:
   - set -e
-  # For a machine without a fleet: rebootctl init --window "sun 03:00-05:00"
-  - join() { rebootctl join --file /run/lockkeeper-join --window "sun 03:00-05:00"; }
+  # For a machine without a fleet: rebootctl init --yes
+  # A --window here would override that of the fleet.
+  - join() { rebootctl join --file /run/lockkeeper-join; }
   # The hub may be away for its own update.
   - tries=1; until join; do [ $((tries += 1)) -le 20 ]; sleep 30; done
   - rm /run/lockkeeper-join
+  # A request would override a freeze.
+  - if rebootctl windows --json | grep -Eq '"reason":.?"frozen"'; then exit 0; fi
   # Without --wait, the update begins when cloud-init has ended, so its reboot interrupts nothing.
   - rebootctl apply --json
