@@ -36,6 +36,8 @@ pub struct Member {
     pub is_about_to_begin: bool,
     /// Its next report to the hub is late, but it does not count as silent yet.
     pub is_late: bool,
+    /// It is in the middle of a cycle, and has not failed.
+    pub is_in_cycle: bool,
 }
 
 impl Member {
@@ -81,6 +83,8 @@ impl Member {
             is_about_to_begin: machine.record.phase == "queued"
                 && machine.silent_secs.is_none()
                 && !is_stalled,
+            is_in_cycle: machine.record.service != SERVICE_STATUS_IN_SERVICE
+                && report.failed_since.is_none(),
             is_late: machine
                 .heard
                 .zip(due)
@@ -93,6 +97,10 @@ impl Member {
         match self.availability.outage.as_ref().map(|outage| outage.kind) {
             Some(OutageKind::Silent) | None => (
                 "To go on without it, run on an administrator's machine",
+                format!("rebootctl forget {}", text::shell_operand(&self.id)),
+            ),
+            Some(_) if self.is_in_cycle => (
+                "If it is gone for good, run on an administrator's machine",
                 format!("rebootctl forget {}", text::shell_operand(&self.id)),
             ),
             Some(_) => (

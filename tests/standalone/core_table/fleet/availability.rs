@@ -19,7 +19,7 @@ use super::builders::{add_machine, holder};
 const DAY: u32 = 86_400;
 
 /// Builds the other machines of a group, one for each letter: in service (`.`), holding a slot (`h`),
-/// not answering (`?`), switched off (`o`), failed (`f`), failed and queued (`q`), the same but
+/// not answering (`?`), switched off (`o`), in a cycle whose slot was freed (`c`), failed (`f`), failed and queued (`q`), the same but
 /// stalled (`s`) or, with version 0.4, halted (`t`), failed after its update
 /// (`l`), the same with version 0.3 (`v`), or in another group (`x`). Capitals have been so for eight days.
 fn group_of(others: &str) -> (Fleet, GroupSemaphore) {
@@ -52,6 +52,7 @@ fn group_of(others: &str) -> (Fleet, GroupSemaphore) {
         let machine = fleet.machines.get_mut(&name).unwrap();
         match letter {
             'h' => slots.holders.push(holder(&name, false)),
+            'c' => "down".clone_into(&mut Arc::make_mut(&mut machine.record).service),
             'o' => machine.silent_secs = Some(age.into()),
             'q' | 's' | 't' => "queued".clone_into(&mut Arc::make_mut(&mut machine.record).phase),
             _ => {}
@@ -137,6 +138,7 @@ fn a_machine_shows_a_failure_at_once_and_a_start_only_if_it_lasts() {
 
 #[test]
 fn the_wait_is_a_problem_that_names_the_missing_machine_and_one_command() {
+    assert!(check("c", true).unwrap_err().why.contains("rebootctl forget web-0"));
     for (others, command) in [("o", "rebootctl forget web-0"), ("f", "rebootctl accept")] {
         let wait = check(others, true).unwrap_err();
         assert!(
