@@ -145,7 +145,7 @@ impl Blame {
                 self.searches.extend((!suspects.is_empty()).then_some(Search { why, suspects }));
             } else {
                 let changed =
-                    catalog.changed_sources(&release, catalog.previous(&release), followers);
+                    catalog.changed_sources(&release, catalog.previous(&release, state), followers);
                 self.left_out.extend(changed.into_iter().map(|named| (named, why.clone())));
             }
             self.blamed.insert(release.clone());
@@ -210,7 +210,7 @@ impl Blame {
                 let has_vouched =
                     state.witnesses.get(release).is_some_and(|all| all.contains_key(follower.id));
                 if follower.taken_back.contains(release) || (has_vouched && older.is_some()) {
-                    let base = older.or_else(|| catalog.previous(release));
+                    let base = older.or_else(|| catalog.previous(release, state));
                     state.withdrawn.entry(release.clone()).or_insert(Withdrawal {
                         why: format!("was rolled back on {}", follower.name),
                         suspects: catalog.changed_sources(release, base, followers),
@@ -318,7 +318,8 @@ fn note_recalls(catalog: &Catalog<'_>, followers: &[Follower<'_>], state: &mut R
             let older = listing
                 .releases
                 .iter()
-                .filter(|other| other.version < offer.version && other.recalled.is_none());
+                .filter(|other| other.version < offer.version && other.recalled.is_none())
+                .filter(|other| !state.failed.contains_key(&other.version));
             let base =
                 listing.rollback_target(offer).or_else(|| older.max_by_key(|other| &other.version));
             let base = base.map(|base| &base.version);

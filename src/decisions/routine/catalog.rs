@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::state::RoutineState;
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::packages::{deb_version::compare_deb_versions, version::NamedVersion};
 use lockkeeper_releases::{listing::ChannelListing, package_index::IndexEntry};
@@ -56,17 +57,20 @@ impl<'a> Catalog<'a> {
             let differs = |entry: &&IndexEntry<'_>| {
                 let key = package_key(entry.name, entry.arch, &system.arch);
                 let lowest = installed.get(system).and_then(|all| *all.get(&key)?);
-                old.get(&(entry.name, entry.arch)).is_some_and(|old| *old != entry.version)
-                    || lowest.is_some_and(|old| compare_deb_versions(entry.version, old).is_gt())
+                // A version that has come back is the one that the machines have always had.
+                let mut before =
+                    old.get(&(entry.name, entry.arch)).copied().into_iter().chain(lowest);
+                before.any(|old| compare_deb_versions(entry.version, old).is_gt())
             };
             changed.extend(set.iter().filter(differs).map(IndexEntry::source));
         }
         changed
     }
 
-    /// Returns the release before `release`.
-    pub(crate) fn previous(&self, release: &Version) -> Option<&Version> {
-        self.releases.range(..release).next_back().map(|(version, _)| version)
+    /// Returns the last release before `release` that has not failed.
+    pub(crate) fn previous(&self, release: &Version, state: &RoutineState) -> Option<&Version> {
+        let mut older = self.releases.range(..release).map(|(version, _)| version);
+        older.rfind(|version| !state.failed.contains_key(version))
     }
 
     /// Returns `YEAR.MONTH.0`, or the next version after the highest one, whichever is higher.

@@ -512,6 +512,21 @@ fn the_bad_version_of_a_recall_can_be_named_by_its_binary_package() {
 }
 
 #[test]
+fn a_recall_after_a_failed_release_leaves_out_what_has_changed_since_the_last_good_one() {
+    let mut world = World::new();
+    world.offer("a=2 b=2");
+    world.pass(1);
+    let named = [NamedVersion::new("a", "2")];
+    world.quarantine.entries.push(QuarantineEntry::new(named, None, ("root", "slow"), world.now));
+    world.pass(2);
+    world.listings[0].recall_release(&Version::new(2027, 1, 2), "slow", None, world.now).unwrap();
+    world.offer("c=2");
+    world.pass(120);
+    assert_eq!(world.updated(2), "c=2");
+    world.assert_says("problem: left out: b 2: 2027.1.2 was recalled");
+}
+
+#[test]
 fn the_recall_of_the_first_release_leaves_out_what_the_other_machines_lack() {
     let mut world = World::without_releases();
     world.offer("a=2 b=2");
