@@ -118,7 +118,20 @@ impl Systemd {
         names: &[String],
         limit: Duration,
     ) -> Result<BTreeMap<String, UnitJobOutcome>, SystemdError> {
-        self.run_unit_jobs(UnitJobKind::Restart, names, limit).await
+        // A service's stop waits only for those of its clients whose jobs are queued already.
+        let mut waiting = Vec::new();
+        for name in names {
+            let properties = self.read_common_unit_properties(name).await;
+            let after: Vec<String> = properties.map_or_default(|all| all.get_or_default("After"));
+            waiting.push((name, after));
+        }
+        let mut ordered = Vec::new();
+        while !waiting.is_empty() {
+            let has_client = |name| waiting.iter().any(|(_, after)| after.contains(name));
+            let next = waiting.iter().position(|(name, _)| !has_client(name)).unwrap_or_default();
+            ordered.push(waiting.remove(next).0.clone());
+        }
+        self.run_unit_jobs(UnitJobKind::Restart, &ordered, limit).await
     }
 
     async fn run_unit_jobs(

@@ -98,6 +98,7 @@ def scenario(lab: Lab) -> None:
             perl_module_reaches_its_service,
             perl_module_reaches_an_own_application,
             python_module_reaches_an_application_server,
+            client_stops_before_its_server,
             library_reaches_a_chrooted_daemon,
             nftables_leaves_other_rules,
             unsaved_nat_is_missed_after_a_reboot,
@@ -163,6 +164,19 @@ def python_module_reaches_an_application_server(server: Server) -> None:
         server.assert_is_restarted_for("wsgi.service", "python3-six")
     finally:
         server.node.script("systemctl stop wsgi")
+
+
+def client_stops_before_its_server(server: Server) -> None:
+    node, service = server.node, "[Service]\nExecStart=/usr/bin/perl -MNet::Server -e sleep\n"
+    stop = "ExecStop=/bin/sh -c 'sleep 2; systemctl is-active broker > /run/lab-broker'\n"
+    node.write("/etc/systemd/system/broker.service", service)
+    node.write("/etc/systemd/system/consumer.service", f"[Unit]\nAfter=broker.service\n{service}{stop}")
+    node.script("systemctl start broker consumer")
+    try:
+        server.assert_is_restarted_for("consumer.service", "libnet-server-perl")
+        assert node.script("cat /run/lab-broker") == "active\n"
+    finally:
+        node.script("systemctl stop broker consumer; systemctl reset-failed")
 
 
 def library_reaches_a_chrooted_daemon(server: Server) -> None:
