@@ -134,6 +134,7 @@ impl Fleet {
             entry.node.as_deref() == Some(node)
                 || machine.waits_for(entry)
                 || machine.has_failed_with(entry)
+                || machine.bypassing_package(entry).is_some()
         };
         let quarantine = Quarantine {
             entries: entries.filter(concerns).cloned().collect(),

@@ -95,6 +95,7 @@ def scenario(lab: Lab) -> None:
     with names.serving(lab.net):
         Server(lab).run(
             application_that_never_starts_is_an_outage,
+            quarantined_version_from_the_provisioning_is_reported,
             perl_module_reaches_its_service,
             perl_module_reaches_an_own_application,
             python_module_reaches_an_application_server,
@@ -141,6 +142,14 @@ def application_that_never_starts_is_an_outage(server: Server) -> None:
         until("the status names it", lambda: "app.service" in status_text(node), 30, 1, lambda: status_text(node))
     finally:
         node.script("systemctl disable -q app; systemctl reset-failed app")
+
+
+def quarantined_version_from_the_provisioning_is_reported(server: Server) -> None:
+    """The machine must still be new."""
+    node = server.node
+    node.rebootctl("quarantine", "add", "lab-kernel=1.0", "--reason", "breaks the shop")
+    node.look()
+    assert "apt-cache policy lab-kernel" in status_text(node), status_text(node)
 
 
 def perl_module_reaches_its_service(server: Server) -> None:

@@ -35,7 +35,7 @@ pub struct QuarantineMemory {
     /// By entry, one of its packages that the last check has found installed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub installed: BTreeMap<String, NamedVersion>,
-    /// By entry, a package that this machine has kept back, and that something else has then installed.
+    /// By entry, a package that something else than lockkeeper has installed despite it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub bypassed: BTreeMap<String, NamedVersion>,
     /// The attempts to lift this machine's own entries.
@@ -137,15 +137,18 @@ impl QuarantineMemory {
     }
 
     /// `installed` are the quarantined packages that a check has found, and `kept_back` is from the check before.
+    /// A machine that `is_new` has got all of them from its image or its provisioning.
     pub(crate) fn note_installed(
         &mut self,
         installed: BTreeSet<(String, NamedVersion)>,
         kept_back: &[KeptBackPackage],
+        is_new: bool,
     ) {
         let skipped = kept_back.iter().filter_map(|kept| {
             Some((kept.why.quarantine.clone()?, NamedVersion::new(&kept.name, &kept.version)))
         });
-        let all = skipped.chain(std::mem::take(&mut self.bypassed));
+        let provisioned = installed.iter().rev().filter(|_| is_new).cloned();
+        let all = skipped.chain(provisioned).chain(std::mem::take(&mut self.bypassed));
         self.bypassed = all.filter(|package| installed.contains(package)).collect();
         self.installed = installed.into_iter().rev().collect();
     }

@@ -159,7 +159,9 @@ impl<'a> StateMachine<'a> {
             Event::QuarantineCompared { .. } if self.state.phase.job_holding_slot().is_some() => {}
             Event::QuarantineCompared { superseded, installed } => {
                 self.state.quarantine.superseded = superseded;
-                self.state.quarantine.note_installed(installed, &self.state.preparation.kept_back);
+                let (kept_back, is_new) =
+                    (&self.state.preparation.kept_back, self.state.last.is_none());
+                self.state.quarantine.note_installed(installed, kept_back, is_new);
             }
             Event::RetryFacts(facts) => self.note_retry_facts(&facts),
             Event::LossesAccepted(names) => self.note_accepted_losses(&names),
