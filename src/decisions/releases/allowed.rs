@@ -162,7 +162,8 @@ impl AllowedPackages {
     }
 
     /// Names the release for messages: `release 2026.9.0 of stable`.
-    pub(super) fn description(&self) -> &str {
+    #[must_use]
+    pub fn description(&self) -> &str {
         &self.description
     }
 

@@ -18,6 +18,9 @@ pub struct ReleaseJournal {
     pub(super) installations: Vec<Installation>,
     /// What the last recall has not undone.
     pub leftovers: Vec<Leftover>,
+    /// The updates that an administrator has rolled back last, as names and versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    taken_back: Option<(Version, Vec<(String, String)>)>,
 }
 
 /// One installation of a release's plan. It may have failed halfway.
@@ -75,7 +78,8 @@ pub struct Leftover {
 
 impl Default for ReleaseJournal {
     fn default() -> Self {
-        Self { schema: RELEASE_JOURNAL_SCHEMA, installations: Vec::new(), leftovers: Vec::new() }
+        let (installations, leftovers) = Default::default();
+        Self { schema: RELEASE_JOURNAL_SCHEMA, installations, leftovers, taken_back: None }
     }
 }
 
@@ -100,6 +104,23 @@ impl ReleaseJournal {
         let changes = installed.chain(removed).collect();
         self.installations.push(Installation { plan: plan.id.clone(), ended, release, changes });
         self.installations.drain(..self.installations.len().saturating_sub(MAX_INSTALLATIONS));
+    }
+
+    /// Notes that an administrator rolls `plan` of `release` back.
+    pub fn note_taken_back(&mut self, release: Version, plan: &Plan) {
+        let updates = plan.packages.iter().filter(|package| package.from.is_some());
+        let updates = updates.map(|package| (package.name.clone(), package.to.clone()));
+        self.taken_back = Some((release, updates.collect()));
+    }
+
+    /// Returns the release that was taken back, if `plan` has all of its updates, and so the bad one too.
+    #[must_use]
+    pub fn release_repeated_by(&self, plan: &Plan) -> Option<&Version> {
+        let (release, updates) = self.taken_back.as_ref()?;
+        let is_planned = |(name, version): &(String, String)| {
+            plan.packages.iter().any(|package| (&package.name, &package.to) == (name, version))
+        };
+        (!updates.is_empty() && updates.iter().all(is_planned)).then_some(release)
     }
 
     /// Forgets an installation that was rolled back.

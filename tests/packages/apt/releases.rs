@@ -6,10 +6,11 @@ use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_executor::{
     channel,
+    cycle::confirm::confirm_plan_and_keep_rollback,
     packages::{apply as verb, describe::describe_staged_plan},
 };
 use lockkeeper_host::clock;
-use lockkeeper_packages::plans;
+use lockkeeper_packages::{going_back::update_journal, plans};
 use lockkeeper_releases::{
     archive,
     listing::{RecallAction, ReleaseOffer},
@@ -23,6 +24,7 @@ use super::{
     channel_fixture::{
         ChannelFixture, RULES_ID, concern, current_release, host_package_set, kept_back_by_release,
     },
+    requested_rollback::ROLLBACK_RETENTION,
     variants::{enable_variant, preferred_build},
     version_changes,
 };
@@ -226,6 +228,29 @@ async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
     channel::deny_rolled_back_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
     fixture.publish_release("1.0.1", &[("alpha", "1.2")]).await;
     assert_eq!(version_changes(&fixture.check().await.0.plan.unwrap()), ["alpha 1.0 1.2"]);
+}
+
+#[tokio::test]
+async fn a_later_release_does_not_bring_back_all_that_an_administrator_has_rolled_back() {
+    let fixture = ChannelFixture::new().await;
+    let (layout, first) = (&fixture.node.layout, Version::new(1, 0, 0));
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let plan = fixture.check().await.0.plan.unwrap();
+    fixture.stage_and_apply(&plan).await;
+    confirm_plan_and_keep_rollback(layout, &plan.id, ROLLBACK_RETENTION).unwrap();
+    update_journal(layout, |journal| journal.note_taken_back(first.clone(), &plan));
+    super::roll_back(&fixture.node, &plan.id).await;
+    channel::deny_rolled_back_release(&fixture.places(), layout, &plan.id).unwrap();
+
+    fixture.publish_release("1.0.1", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!(report.plan, None);
+    assert!(
+        concern(&release, "release-incomplete").contains("rebootctl allow 1.0.0"),
+        "{release:?}"
+    );
+    fixture.places().allow_release(&first).unwrap();
+    assert_eq!(fixture.check().await.0.plan.unwrap().packages.len(), 2);
 }
 
 #[tokio::test]

@@ -15,7 +15,9 @@ use lockkeeper_core::{
     packages::plan::{PackageChange, Plan, PlanId},
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{PackageError, PackageManager, faulty, plans, unbooted};
+use lockkeeper_packages::{
+    PackageError, PackageManager, faulty, going_back::update_journal, plans, unbooted,
+};
 
 use super::{transaction::PackageTransactionUnit, undo};
 use crate::{
@@ -153,7 +155,8 @@ async fn check_rollback_and_deny_versions(
         return Ok(Err(why.to_string()));
     }
     // A release is denied as a whole. Denying its versions would block later releases that share some.
-    if plans::load_plan_channel_release(layout, id)?.is_some() {
+    if let Some(release) = plans::load_plan_channel_release(layout, id)? {
+        update_journal(layout, |journal| journal.note_taken_back(release.version, &plan));
         return Ok(Ok(()));
     }
     deny(layout, &Change::from(&plan))?;

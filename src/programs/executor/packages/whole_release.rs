@@ -1,11 +1,16 @@
 //! Makes a node that follows a channel install all of its release, or none of it.
 
-use lockkeeper_core::packages::{
-    kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
-    plan::{PackageInclusionReason, Plan},
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    packages::{
+        kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
+        plan::{PackageInclusionReason, Plan},
+    },
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
+use lockkeeper_packages::{
+    PackageError, PackageManager, ResolvedUpdates, going_back::update_journal, plans,
+};
 
 use super::{going_back, staged_plan::staged_plan_to_keep};
 use crate::channel::ChannelOffer;
@@ -37,6 +42,18 @@ pub(super) async fn plan_all_or_nothing(
         } else {
             keep_back_whole_plan(found);
         }
+    }
+    let journal = update_journal(layout, |_| ());
+    let repeated = found.plan.as_ref().and_then(|plan| journal.release_repeated_by(plan));
+    if let Some(release) = repeated.filter(|release| offer.report.taken_back.contains(release)) {
+        let why = format!(
+            "it has all the updates of {release}, which an administrator has rolled back here \
+             (`rebootctl allow {release}` allows them again)"
+        );
+        let text = format!("{} is not installed, because {why}", offer.allowed.description());
+        coverage.concerns.push(Verdict::new(VerdictCode::ReleaseIncomplete, text));
+        coverage.missing.push(why);
+        keep_back_whole_plan(found);
     }
     offer.record_coverage(coverage);
     found.going_back = going_back::complete_plan(layout, offer, found, &installed);
