@@ -51,6 +51,7 @@ def scenario(lab: Lab) -> None:
     server.run(
         late_disk,
         late_disk_by_other_paths,
+        disk_that_comes_after_the_stop,
         missing_disk,
         disk_that_comes_between_cycles,
         disk_that_goes_before_the_reboot,
@@ -108,6 +109,15 @@ def late_disk_by_other_paths(server: SingleServer) -> None:
             assert node.run("docker", "exec", name, "/bin/busybox", "cat", f"{data}/db", check=False).stdout == "real\n", name
     finally:
         node.script(f"docker rm --force {' '.join(ways)}; : > /etc/lab-disk")
+
+
+def disk_that_comes_after_the_stop(server: SingleServer) -> None:
+    with container_on(server, "/mnt/usb"):
+        stopped = "journalctl -b -u lockkeeper-executor | grep -q stopping.it"
+        server.add_kernel(f"echo 'until {stopped}; do sleep 0.2; done' > /etc/lab-disk")
+        server.update()
+        assert sees_its_data(server), status_text(server.node)
+        server.assert_no_alarm()
 
 
 def missing_disk(server: SingleServer) -> None:

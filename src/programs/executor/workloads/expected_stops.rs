@@ -44,6 +44,8 @@ pub(crate) async fn explain_stopped_workloads(
         {
             let notes = client.container_events(since, clock::wall_clock_now()).await;
             let ends = stop_reason::stop_reasons(&notes, since).into_iter();
+            // lockkeeper itself has stopped those that had lost their disk.
+            let ends = ends.filter(|(name, _)| !record.lost.contains(name));
             snapshot.observed.stop_reasons.extend(ends.map(|(name, (end, _))| (name, end)));
         }
     }
