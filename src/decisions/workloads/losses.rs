@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use lockkeeper_core::cycle::service::ServiceFault;
 use serde::{Deserialize, Serialize};
 
-use crate::{baseline::BaselineFact, mounts::is_mount};
+use crate::{baseline::BaselineFact, mount_points::is_mount};
 
 pub const LOSSES_SCHEMA: u32 = 1;
 /// Limits the facts that are kept although they are not lost.

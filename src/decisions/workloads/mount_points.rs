@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::{
+    cluster::WorkloadKind,
     container::Container,
     unit::{SystemdUnit, Units},
 };
@@ -28,6 +29,10 @@ const MANAGED_MOUNT_DIRS: [&str; 17] = [
     "/var/lib/machines",
     "/var/lib/snapd",
 ];
+
+pub(crate) fn is_mount(name: &str) -> bool {
+    WorkloadKind::from_unit_name(name) == WorkloadKind::Mount
+}
 
 /// Returns the active mounts with their directories, except those of the system, of an engine and of autofs.
 pub(crate) fn administrators_mounts(units: &Units) -> impl Iterator<Item = (&SystemdUnit, String)> {

@@ -4,15 +4,11 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    cluster::WorkloadKind,
-    mount_points::mount_point,
+    mount_points::{is_mount, mount_point},
     record::{Container, RecordedContainer, Units, WorkloadRecord},
     restore_policy::RestoreMode,
+    rootless::prefix_with_user,
 };
-
-pub(crate) fn is_mount(name: &str) -> bool {
-    WorkloadKind::from_unit_name(name) == WorkloadKind::Mount
-}
 
 fn automount_of(mount: &str) -> String {
     format!("{}.automount", mount.trim_end_matches(".mount"))
@@ -52,7 +48,9 @@ impl WorkloadRecord {
     pub fn mount_unit_names(&self) -> Vec<String> {
         let mounts = self.watched_mounts().into_iter();
         let below = self.containers.iter().flat_map(|container| container.submounts.clone());
-        mounts.flat_map(|mount| [mount.clone(), automount_of(mount)]).chain(below).collect()
+        let of_users = self.users.values().flat_map(Self::mount_unit_names);
+        let mounts = mounts.flat_map(|mount| [mount.clone(), automount_of(mount)]);
+        mounts.chain(below).chain(of_users).collect()
     }
 
     /// Ties each of the `running` containers that has outlived its mount to that one of the `unmounted`.
@@ -65,16 +63,30 @@ impl WorkloadRecord {
         }
     }
 
-    /// Adds the missing mounts to `lost`, with the containers that need them. Those must not be started.
+    /// Adds the missing mounts to `lost`, with the containers that need them, and their units. Those must not be started.
     #[must_use]
     pub fn with_missing_mounts_lost(mut self, units: &Units) -> Self {
         let missing = self.watched_mounts().into_iter().filter(|mount| is_missing(mount, units));
         self.lost.extend(Vec::from_iter(missing.cloned()));
+        let mut runners = Vec::new();
         for container in &mut self.containers {
             if container.restore != RestoreMode::No && container.missing_mount(units).is_some() {
                 container.restore = RestoreMode::No;
                 self.lost.insert(container.to_string());
+                runners.extend(container.unit.clone());
             }
+        }
+        for unit in self.units.iter_mut().filter(|unit| unit.restore != RestoreMode::No) {
+            if runners.contains(&unit.name) {
+                unit.restore = RestoreMode::No;
+                self.lost.insert(unit.name.clone());
+            }
+        }
+        for (user, own) in std::mem::take(&mut self.users) {
+            let own = own.with_missing_mounts_lost(units);
+            let lost = own.lost.iter().filter(|name| !is_mount(name));
+            self.lost.extend(lost.map(|name| prefix_with_user(&user, name)));
+            self.users.insert(user, own);
         }
         self
     }

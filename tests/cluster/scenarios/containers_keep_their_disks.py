@@ -53,6 +53,7 @@ def scenario(lab: Lab) -> None:
         late_disk_by_other_paths,
         disk_that_comes_after_the_stop,
         missing_disk,
+        missing_disk_of_a_service,
         disk_that_comes_between_cycles,
         disk_that_goes_before_the_reboot,
         disk_mounted_by_hand,
@@ -126,6 +127,20 @@ def missing_disk(server: SingleServer) -> None:
         server.add_kernel("touch /etc/lab-away")
         server.update()
         assert_is_lost_until(server, "mnt-usb.mount", "rm /etc/lab-away; systemctl start mnt-usb.mount")
+
+
+def missing_disk_of_a_service(server: SingleServer) -> None:
+    node = server.node
+    run = "/usr/bin/docker run --rm --name dlna --stop-timeout 0 --mount type=bind,src=/mnt/usb/photos/db,dst=/db web /bin/idle"
+    node.write("/etc/systemd/system/dlna.service", f"[Service]\nExecStart={run}\n")
+    node.write("/etc/systemd/system/mnt-usb.mount.d/away.conf", "[Unit]\nAssertPathExists=!/etc/lab-away\n")
+    node.script("systemctl daemon-reload; systemctl start dlna; until docker top dlna; do sleep 0.2; done")
+    try:
+        server.add_kernel("touch /etc/lab-away")
+        server.update()
+        server.await_incident("mnt-usb.mount", "dlna.service")
+    finally:
+        node.script("rm /etc/lab-away /etc/systemd/system/dlna.service; systemctl start mnt-usb.mount")
 
 
 def disk_that_comes_between_cycles(server: SingleServer) -> None:
