@@ -21,7 +21,7 @@ pub mod in_service;
 pub mod instances;
 pub mod late_failures;
 pub mod losses;
-mod mount_points;
+pub mod mount_points;
 mod mounts;
 pub mod nameless;
 pub mod order;

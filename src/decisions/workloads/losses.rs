@@ -81,6 +81,9 @@ impl Losses {
                 Some(BaselineFact::Program(_) | BaselineFact::Firewall { .. }) => {
                     format!("{name} is gone")
                 }
+                Some(BaselineFact::Guest(guest)) if !guest.mounts.is_empty() => {
+                    format!("{name} no longer runs with {} mounted", guest.mounts[0])
+                }
                 Some(BaselineFact::Guest(_)) => format!("{name} no longer runs"),
                 _ if is_mount(name) => format!("{name} is no longer mounted"),
                 _ => format!("{name}{owner} has not worked since an update"),

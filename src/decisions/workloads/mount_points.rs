@@ -34,13 +34,21 @@ pub(crate) fn is_mount(name: &str) -> bool {
     WorkloadKind::from_unit_name(name) == WorkloadKind::Mount
 }
 
+/// Returns whether the system or an engine makes the mount at `path`.
+#[must_use]
+pub fn is_managed_mount(path: &str) -> bool {
+    MANAGED_MOUNT_DIRS.iter().any(|dir| is_path_below_dir(path, dir))
+}
+
 /// Returns the active mounts with their directories, except those of the system, of an engine and of autofs.
 pub(crate) fn administrators_mounts(units: &Units) -> impl Iterator<Item = (&SystemdUnit, String)> {
     let automatic = units.values().filter(|unit| unit.service_type == "autofs").map(mount_point);
-    let managed: Vec<String> = automatic.chain(MANAGED_MOUNT_DIRS.map(str::to_owned)).collect();
+    let automatic: Vec<String> = automatic.collect();
     let mounted = units.values().filter(|unit| unit.kind() == "mount" && unit.active == "active");
     mounted.map(|unit| (unit, mount_point(unit))).filter(move |(_, path)| {
-        path != "/" && !managed.iter().any(|dir| is_path_below_dir(path, dir))
+        path != "/"
+            && !is_managed_mount(path)
+            && !automatic.iter().any(|dir| is_path_below_dir(path, dir))
     })
 }
 

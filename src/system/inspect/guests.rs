@@ -8,6 +8,7 @@ use lockkeeper_host::{
 };
 use lockkeeper_workloads::{
     baseline::guest::{Guest, GuestManager},
+    mount_points::is_managed_mount,
     owner::WorkloadAfterReboot,
     process::Process,
     running_jobs::RunningJob,
@@ -31,7 +32,8 @@ const BOOT_CONFIGURATION: [&str; 11] = [
     "run/systemd/network",
 ];
 /// The beginnings of the names that container managers give their bridges.
-const MANAGED_BRIDGES: [&str; 6] = ["br-", "docker", "incusbr", "lxcbr", "lxdbr", "podman"];
+const MANAGED_BRIDGES: [&str; 7] =
+    ["br-", "docker", "incusbr", "lxcbr", "lxdbr", "podman", "virbr"];
 
 /// A paused or frozen guest does not count, because somebody wants it not to run.
 #[must_use]
@@ -67,6 +69,7 @@ pub fn list_running_guests(processes: &[Process]) -> Vec<Guest> {
 /// Returns `guest` with what a reboot would do to it.
 #[must_use]
 pub fn with_prediction(mut guest: Guest) -> Guest {
+    guest.mounts = find_mounts(&guest);
     guest.made_by_hand = find_need_made_by_hand(&guest);
     Guest { after_reboot: predict_comeback(&guest), ..guest }
 }
@@ -90,30 +93,88 @@ fn sources<'a>(xml: &'a str, attribute: &'a str) -> impl Iterator<Item = &'a str
     })
 }
 
-/// Returns a bridge or a mount of a virtual machine that none of the [`BOOT_CONFIGURATION`] mentions.
-fn find_need_made_by_hand(guest: &Guest) -> Option<String> {
-    let xml = fs::read_to_string(guest.definition()).ok()?;
-    let lines = read_lines_without_comments(Path::new("/"), &BOOT_CONFIGURATION);
-    let is_by_hand = |name: &str| {
-        let mut lines = lines.iter().filter(|line| !line.contains("noauto"));
-        !lines.any(|line| line.split(|c: char| " \t\"'=:,<>".contains(c)).any(|word| word == name))
+/// Returns the paths on this machine that `guest` has as disks or directories.
+fn list_paths(guest: &Guest) -> Vec<String> {
+    let lines = |file: &str| {
+        read_lines_without_comments(Path::new("/"), &[&format!("{}/{file}", guest.definition())])
     };
-    let table = fs::read_to_string("/proc/1/mountinfo").unwrap_or_default();
-    let mount = sources(&xml, "file").find_map(|disk| {
-        let mount = find_mount_containing_path(&table, Path::new(disk))?;
+    let values = |file: &str, separator: char, keys: &[&str]| {
+        let value = |line: &String| {
+            let (_, value) =
+                line.split_once(separator).filter(|(key, _)| keys.contains(&key.trim()))?;
+            let path = value.split_whitespace().next()?.trim_start_matches("dir:");
+            path.starts_with('/').then(|| path.to_owned())
+        };
+        lines(file).iter().filter_map(value).collect()
+    };
+    match guest.manager {
+        GuestManager::Libvirt => {
+            let xml = fs::read_to_string(guest.definition()).unwrap_or_default();
+            sources(&xml, "file").chain(sources(&xml, "dir")).map(str::to_owned).collect()
+        }
+        GuestManager::Lxc => values("config", '=', &["lxc.mount.entry", "lxc.rootfs.path"]),
+        GuestManager::Incus | GuestManager::Lxd => values("backup.yaml", ':', &["source"]),
+    }
+}
+
+fn read_mount_table() -> String {
+    fs::read_to_string("/proc/1/mountinfo").unwrap_or_default()
+}
+
+/// Returns whether a file system of `guest` is not mounted, so that it would see the directory below.
+#[must_use]
+pub fn lacks_mount(guest: &Guest) -> bool {
+    let mounted = Vec::from_iter(parse_mount_table(&read_mount_table()).map(|one| one.mount_point));
+    guest.mounts.iter().any(|point| !mounted.iter().any(|own| own == point))
+}
+
+/// Returns the mounts of the administrator's that hold the paths of `guest`. ZFS and autofs mount by themselves.
+fn find_mounts(guest: &Guest) -> Vec<String> {
+    let table = read_mount_table();
+    let automatic = parse_mount_table(&table).filter(|mount| mount.fs_type == "autofs");
+    let automatic = Vec::from_iter(automatic.map(|mount| mount.mount_point));
+    let point = |path: &String| {
+        let mount = find_mount_containing_path(&table, Path::new(path))?;
         let point = mount.mount_point.to_str()?;
         let is_automatic = point == "/"
             || mount.fs_type == "zfs"
-            || parse_mount_table(&table).any(|above| {
-                above.fs_type == "autofs" && mount.mount_point.starts_with(above.mount_point)
-            });
-        (!is_automatic && is_by_hand(point)).then(|| format!("the mount {point}"))
-    });
+            || is_managed_mount(point)
+            || automatic.iter().any(|above| mount.mount_point.starts_with(above));
+        (!is_automatic).then(|| point.to_owned())
+    };
+    list_paths(guest).iter().filter_map(point).collect()
+}
+
+/// Returns a mount, a pool or a bridge of `guest` that none of the [`BOOT_CONFIGURATION`] mentions.
+fn find_need_made_by_hand(guest: &Guest) -> Option<String> {
+    let lines = read_lines_without_comments(Path::new("/"), &BOOT_CONFIGURATION);
+    let is_by_hand = |name: &str| {
+        let mut lines = lines.iter().filter(|line| !line.contains("noauto"));
+        !lines.any(|line| {
+            let mut words = line.split(|c: char| " \t\"'=:,<>".contains(c));
+            words.any(|word| word.trim_end_matches('/') == name)
+        })
+    };
+    if let Some(point) = guest.mounts.iter().find(|point| is_by_hand(point)) {
+        return Some(format!("the mount {point}"));
+    }
     // Open vSwitch keeps its bridges in a database.
-    let mut bridges = sources(&xml, "bridge").filter(|_| !xml.contains("openvswitch"));
+    let xml = fs::read_to_string(guest.definition()).unwrap_or_default();
+    let mut bridges =
+        Vec::from_iter(sources(&xml, "bridge").filter(|_| !xml.contains("openvswitch")));
+    let config = format!("{}/config", guest.definition());
+    let config = read_lines_without_comments(Path::new("/"), &[&config]);
+    let devices =
+        config.iter().filter_map(|line| line.strip_prefix("lxc.net.")?.split_once(".link"));
+    let devices = devices.map(|(_, link)| link.trim_start_matches([' ', '=']));
+    // Any other link may be a network card.
+    bridges.extend(devices.filter(|link| link.contains("br")));
+    if let Some(pool) = sources(&xml, "pool").find(|pool| is_by_hand(pool)) {
+        return Some(format!("the storage pool {pool}"));
+    }
     let is_managed = |name: &str| MANAGED_BRIDGES.iter().any(|start| name.starts_with(start));
-    let bridge = bridges.find(|name| !is_managed(name) && is_by_hand(name));
-    mount.or(bridge.map(|name| format!("the bridge {name}")))
+    let bridge = bridges.into_iter().find(|name| !is_managed(name) && is_by_hand(name))?;
+    Some(format!("the bridge {bridge}"))
 }
 
 #[must_use]

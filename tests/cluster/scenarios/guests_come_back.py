@@ -133,10 +133,14 @@ def what_was_made_by_hand_is_named_beforehand(host: Host) -> None:
     host.node.script("""
         ip link add br9 type bridge; mkdir /srv/vault /srv/disk; mount --bind /srv/disk /srv/vault; truncate -s 1M /srv/vault/disk
         incus launch -q small scratch --ephemeral -c security.privileged=true -c raw.lxc=lxc.signal.halt=SIGUSR2 < /dev/null
+        cp -r /var/lib/lxc/box /var/lib/lxc/nas
+        echo 'lxc.mount.entry = /srv/vault data none bind,create=dir 0 0' >> /var/lib/lxc/nas/config; lxc-start nas
+        cp -r /var/lib/lxc/box /var/lib/lxc/dmz
+        sed -i 's/= empty/= veth\\nlxc.net.0.link = br9/' /var/lib/lxc/dmz/config; lxc-start dmz
     """)
     bridge = "<interface type='bridge'><source bridge='br9'/><rom enabled='no'/></interface>"
     with guest_with(host, "bridged", bridge), guest_with(host, "vault", DISK.format("/srv/vault/disk")):
-        for text in ("needs the bridge br9", "needs the mount /srv/vault", "guest scratch"):
+        for text in ("needs the bridge br9", "needs the mount /srv/vault", "guest scratch", "guest nas", "guest dmz"):
             assert host.finding(text)["code"] == "workload-at-risk"
         host.add_kernel()
         host.update(timeout=240)
@@ -145,7 +149,10 @@ def what_was_made_by_hand_is_named_beforehand(host: Host) -> None:
 
 def deleted_image_holds_the_reboot(host: Host) -> None:
     host.node.script("truncate -s 1M /srv/installer.iso")
-    with guest_with(host, "new", DISK.format("/srv/installer.iso")):
+    with guest_with(host, "new", DISK.format("/srv/installer.iso") + "<controller type='scsi' model='virtio-scsi'/>"):
+        host.node.script("truncate -s 1M /srv/more.img; virsh attach-disk new /srv/more.img sdb")
+        host.node.look()
+        assert "without its disk sdb" in status_text(host.node), status_text(host.node)
         host.node.script("rm /srv/installer.iso")
         host.node.look()
         assert "the guest new needs /srv/installer.iso" in status_text(host.node), status_text(host.node)

@@ -45,6 +45,9 @@ pub struct Guest {
     /// Its networks of libvirt. Debian's `default` has no autostart.
     #[serde(default)]
     pub networks: Vec<String>,
+    /// The mount points on which its disks and directories lie, other than the root.
+    #[serde(default)]
+    pub mounts: Vec<String>,
     /// A bridge or a file system that it needs, and that no boot sets up.
     #[serde(default)]
     pub made_by_hand: Option<String>,
@@ -61,6 +64,7 @@ impl Guest {
             after_reboot: WorkloadAfterReboot::StartedByLockkeeper,
             ran_until_reboot: false,
             networks: Vec::new(),
+            mounts: Vec::new(),
             made_by_hand: None,
         }
     }

@@ -218,7 +218,11 @@ impl BaselineComparison<'_> {
 
     fn judge_guest(&self, guest: &Guest) -> BaselineFactStatus {
         match guest.after_reboot {
-            _ if guest.is_among(&self.now.running_guests) => BaselineFactStatus::Holds,
+            _ if guest.is_among(&self.now.running_guests)
+                && !guest.is_among(&self.now.guests_without_mounts) =>
+            {
+                BaselineFactStatus::Holds
+            }
             WorkloadAfterReboot::LeftDown => BaselineFactStatus::Undecided,
             WorkloadAfterReboot::Lost if !(self.now.has_rebooted && guest.ran_until_reboot) => {
                 BaselineFactStatus::Undecided
@@ -270,6 +274,7 @@ impl BaselineComparison<'_> {
                     self.now.stopped_managers.contains(&guest.manager)
                 };
                 !(was_stopped && guest.is_restored())
+                    || guest.is_among(&self.now.guests_without_mounts)
             }
             // A VPN or a failover may remove its NAT at any time.
             BaselineFact::Firewall { table, is_saved } => {

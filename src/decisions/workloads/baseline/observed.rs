@@ -217,6 +217,8 @@ pub struct BaselineMeasurements {
     pub running_guests: Vec<Guest>,
     /// The recorded guests that have no definition.
     pub undefined_guests: Vec<Guest>,
+    /// The recorded guests of which a file system is not mounted.
+    pub guests_without_mounts: Vec<Guest>,
     /// The managers that have shut their guests down since the record was taken.
     pub stopped_managers: Vec<GuestManager>,
     /// Whether the machine has rebooted since the record was taken.
