@@ -30,7 +30,7 @@ pub(crate) async fn review_installed(context: &ExecutorContext) -> Result<Instal
 }
 
 /// Returns `None` if a process cannot be inspected.
-async fn find_old_code(context: &ExecutorContext) -> Result<Option<OldCode>, Error> {
+pub(crate) async fn find_old_code(context: &ExecutorContext) -> Result<Option<OldCode>, Error> {
     let (mut scan, _) = or_dbus_failed_error(scan_with_service_facts(&context.systemd).await)?;
     if !scan.stale.is_empty() {
         let lasting = or_dbus_failed_error(programs::find_pids_in_logins(context))?;

@@ -69,6 +69,7 @@ def scenario(lab: Lab) -> None:
     Host(lab).run(
         guests_are_started_again,
         broken_emulator_is_rolled_back,
+        broken_emulator_is_rolled_back_after_a_later_reboot,
         broken_name_server_is_rolled_back,
         what_was_made_by_hand_is_named_beforehand,
         deleted_image_holds_the_reboot,
@@ -100,13 +101,31 @@ def guests_are_started_again(host: Host) -> None:
     host.await_incident("guest passing")
 
 
-def broken_emulator_is_rolled_back(host: Host) -> None:
-    debs = host.packages.raised([host.packages.installed[name] for name in host.packages.with_siblings(["qemu-system-x86"])], 1)
+def add_broken_emulator(host: Host, number: int) -> None:
+    debs = host.packages.raised([host.packages.installed[name] for name in host.packages.with_siblings(["qemu-system-x86"])], number)
     fault = 'case "$*" in *guest=*) echo "assertion failed" >&2; exit 1; esac'
     files: dict[str, Path] = {name: deb.file for name, deb in debs.items()}
     files["qemu-system-x86"] = with_fault(debs["qemu-system-x86"], "/usr/bin/qemu-system-x86_64", fault, host.lab.dir)
     for file in files.values():
         host.lab.repo.add(file)
+
+
+def broken_emulator_is_rolled_back_after_a_later_reboot(host: Host) -> None:
+    node, setting = host.node, "/etc/lockkeeper/conf.d/70-reboot.toml"
+    node.script(f"echo 'reboot.when = \"never\"' > {setting}; systemctl reload lockkeeperd")
+    try:
+        add_broken_emulator(host, 2)
+        host.update(timeout=240)
+        last = node.state()["last"]
+        node.rebootctl("reboot", "--now")
+        host.await_end(last, "rolled-back", 480)
+        assert host.running() == ALL and host.quarantine(), status_text(node)
+    finally:
+        node.script(f"rm {setting}; systemctl reload lockkeeperd")
+
+
+def broken_emulator_is_rolled_back(host: Host) -> None:
+    add_broken_emulator(host, 1)
     assert "(libvirt) no longer runs: /usr/bin/virsh failed" in (reason := host.update("rolled-back", 480)), reason
     assert host.running() == ALL, host.running()
 

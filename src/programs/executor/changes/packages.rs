@@ -19,6 +19,7 @@ use crate::{
     object::SharedExecutorState as Executor,
     packages::{apply, earlier, rollback, space, stage, undo},
     reboot::soft,
+    review::find_old_code,
     workloads::verify,
 };
 
@@ -130,7 +131,10 @@ impl Updater for Packages {
         lockkeeper_snapshots::discard_pre_install_snapshot(&context.layout, id).await;
         let _ = or_dbus_failed_error(super::watched::keep_record_of_services(context, id));
         let reboot = Box::pin(soft::current_reboot_evidence(context));
-        let _ = or_dbus_failed_error(earlier::mark_if_reboot_is_pending(context, id, reboot).await);
+        let old_code =
+            Box::pin(async { find_old_code(context).await.ok().flatten().unwrap_or_default() });
+        let marked = earlier::mark_if_reboot_is_pending(context, id, reboot, old_code).await;
+        let _ = or_dbus_failed_error(marked);
         or_dbus_package_error(confirm::confirm_plan_and_keep_rollback(
             &context.layout,
             id,

@@ -12,7 +12,7 @@ use lockkeeper_core::{
     packages::{
         earlier::plans_to_roll_back,
         kernel_name::is_kernel_package,
-        old_code,
+        old_code::{self, OldCode},
         plan::{PackageChange, Plan, PlanId},
         version::NamedVersion,
     },
@@ -79,6 +79,7 @@ pub(crate) async fn mark_if_reboot_is_pending(
     context: &ExecutorContext,
     id: &PlanId,
     reboot: impl Future<Output = Result<Evidence, WorkloadError>>,
+    old_code: impl Future<Output = OldCode>,
 ) -> Result<(), WorkloadError> {
     let (layout, boot) = (&context.layout, context.systemd.current_boot_id().await?.0);
     let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
@@ -89,7 +90,9 @@ pub(crate) async fn mark_if_reboot_is_pending(
     if record.boot_id == boot
         && let Evidence::Yes { reasons } = reboot.await?
     {
-        let named = old_code::of_reboot_reasons(&reasons);
+        let mut named = old_code::of_reboot_reasons(&reasons);
+        // The reason may be a service that cannot be restarted, such as a hypervisor.
+        named.extend(old_code.await);
         let packages = plans::load_stored_plan(layout, id)?.packages.into_iter();
         let waiting = packages
             .filter(|package| package.likely_needs_reboot() || named.contains_key(&package.name));
