@@ -135,6 +135,28 @@ fn chrooted_processes_are_counted_but_not_reported_as_stale() {
 }
 
 #[test]
+fn a_process_that_has_moved_into_an_empty_root_is_stale() {
+    let programs = TestPrograms::new();
+    let isolate = r#"
+        #define _GNU_SOURCE
+        #include <sched.h>
+        #include <sys/mount.h>
+        #include <sys/syscall.h>
+        #include <unistd.h>
+        __attribute__((constructor)) static void isolate(void) {
+            if (unshare(CLONE_NEWNS) || mount("", "/", "", MS_REC | MS_PRIVATE, 0)
+                || mount("", "/tmp", "tmpfs", 0, 0) || chdir("/tmp")
+                || syscall(SYS_pivot_root, ".", ".") || umount2(".", MNT_DETACH))
+                _exit(1);
+        }"#;
+    fs::write(programs.path("isolate.c"), isolate).unwrap();
+    programs.compile(&["daemon.c", "answer.c", "isolate.c", "-o", "isolated"]);
+    let isolated = start_daemon(&mut Command::new(programs.path("isolated")));
+    programs.replace_file("isolated");
+    assert_eq!(scan_for_stale(&[&isolated]).len(), 1);
+}
+
+#[test]
 fn scanning_an_empty_proc_directory_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let error = scan_for_stale_processes(dir.path()).unwrap_err();

@@ -15,7 +15,9 @@ use lockkeeper_core::reboot::stale::{
     ServiceRestartFacts, StaleProcess, StaleProcessScan, StaleRestartMode, StaleRestartRules,
     StaleUnitAction, StaleUnitsReport, classify_stale_units,
 };
-use lockkeeper_host::{boot::BootIdError, cgroup, state_file::StateFileError};
+use lockkeeper_host::{
+    boot::BootIdError, cgroup, mounts::parse_mount_table, state_file::StateFileError,
+};
 use lockkeeper_systemd::{Systemd, SystemdError};
 use rustix::fs::{StatxFlags, major, makedev};
 
@@ -195,7 +197,7 @@ impl ProcessScanner {
             Err(error) => return Err(error),
         };
         let is_jailed = device_and_inode(&proc_dir.join("root"))? != self.own_root;
-        if is_jailed && !has_jailed_itself(proc_dir, &program)? {
+        if is_jailed && !has_jailed_itself(proc_dir, &program)? && !has_empty_root(proc_dir) {
             return Ok(ProcessFreshness::OtherRoot);
         }
         let name = program.to_string_lossy();
@@ -305,6 +307,13 @@ impl ProcessScanner {
         self.unchanged_cache.insert(key, (mapped.path.to_owned(), same));
         same
     }
+}
+
+/// Returns whether the process has left all file systems behind after its start, as pasta does. No container runs so.
+fn has_empty_root(proc_dir: &Path) -> bool {
+    let table = fs::read_to_string(proc_dir.join("mountinfo")).unwrap_or_default();
+    let types = parse_mount_table(&table).map(|mount| mount.fs_type);
+    types.eq(["tmpfs"])
 }
 
 /// Returns whether a process with another root directory is a service of this machine that has called chroot(2) after
