@@ -15,11 +15,12 @@ use lockkeeper_workloads::baseline::{
     BaselineFact,
     observed::{
         HostLookupResult, ListeningSocket, MAIL_PORTS, NetworkProbeTargets, NetworkState, Port,
-        SSH_UNITS, TcpReachability, TransportProtocol, WITNESS_PORT, answering_addresses,
+        SSH_UNITS, TLS_MAIL_PORTS, TcpReachability, TransportProtocol, WITNESS_PORT,
+        answering_addresses,
     },
 };
 use tokio::{
-    io::AsyncReadExt as _,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket},
     sync::oneshot,
     time::timeout,
@@ -42,6 +43,9 @@ const HOST_PORT: u16 = 443;
 const DNS_AND_SSH_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A name server opens a socket on each address, and a machine may have hundreds.
 const MAX_ADDRESSES_FOR_ZONE: usize = 8;
+/// The beginnings of two kinds of TLS records.
+const TLS_ALERT: &str = "\x15\x03";
+const TLS_HANDSHAKE: &str = "\x16\x03";
 /// The flags in the third byte of a DNS message.
 const NO_RECURSION: u8 = 0;
 const RECURSION_DESIRED: u8 = 1;
@@ -182,7 +186,23 @@ async fn probe_mail_ports(
                 || (probes.discover && MAIL_PORTS.contains(&number)))
             && !fact.is_exempted_by(|name| matches_any_glob(&probes.ignore, name))
     };
-    read_banners(listeners.iter().filter(is_probed), "a greeting", &["220", "+OK", "* OK"]).await
+    let beginnings = ["220", "+OK", "* OK", TLS_ALERT, TLS_HANDSHAKE];
+    read_banners(listeners.iter().filter(is_probed), "a greeting", &beginnings).await
+}
+
+/// Returns a hello for TLS 1.2 and 1.3 (RFC 8446, section 4.1.2). Any answer shows that the program behind the port
+/// works, so the root side needs no TLS library.
+fn tls_client_hello() -> Vec<u8> {
+    let (record, handshake) = ([0x16, 3, 1, 0, 88], [1, 0, 0, 84, 3, 3]);
+    // No session, AES-GCM for each version and kind of key, and no compression.
+    let offer = [0, 0, 6, 0x13, 0x01, 0xc0, 0x2f, 0xc0, 0x2b, 1, 0];
+    let groups = [0, 10, 0, 6, 0, 4, 0, 29, 0, 23];
+    let signatures = [0, 13, 0, 8, 0, 6, 4, 3, 8, 4, 4, 1];
+    let versions = [0, 43, 0, 5, 4, 3, 4, 3, 3];
+    let no_key = [0, 51, 0, 2, 0, 0];
+    let (random, length) = ([0; 32], [0, 37]);
+    [&record[..], &handshake, &random, &offer, &length, &groups, &signatures, &versions, &no_key]
+        .concat()
 }
 
 /// Returns for each port whether its server begins with one of the `beginnings`, which make `what`.
@@ -194,7 +214,13 @@ async fn read_banners(
     let banners = listeners.map(async |listener| {
         let mut start = [0; 4];
         let address = listener.local_connect_address();
-        let read = async { TcpStream::connect(address).await?.read_exact(&mut start).await };
+        let read = async {
+            let mut stream = TcpStream::connect(address).await?;
+            if beginnings.contains(&TLS_ALERT) && TLS_MAIL_PORTS.contains(&address.port()) {
+                stream.write_all(&tls_client_hello()).await?;
+            }
+            stream.read_exact(&mut start).await
+        };
         let result = match timeout(DNS_AND_SSH_RESPONSE_TIMEOUT, read).await {
             Ok(Ok(_)) if beginnings.iter().any(|text| start.starts_with(text.as_bytes())) => Ok(()),
             Ok(Ok(_)) => Err(format!("the response is not {what}")),

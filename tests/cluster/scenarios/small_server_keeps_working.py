@@ -105,6 +105,7 @@ def scenario(lab: Lab) -> None:
             unsaved_nat_is_missed_after_a_reboot,
             unsaved_forwarding_is_missed_after_a_reboot,
             silent_mail_server_is_rolled_back,
+            silent_imaps_is_rolled_back,
             broken_helper_or_plugin_is_rolled_back,
             broken_login_module_is_rolled_back,
             lost_directory_accounts_are_rolled_back,
@@ -244,6 +245,17 @@ def silent_mail_server_is_rolled_back(server: Server) -> None:
         assert f"mail {port}" in server.facts()
         server.add_broken(package, program)
         assert f"no longer greets on port {port}" in (reason := server.update("rolled-back", 150)), reason
+
+
+def silent_imaps_is_rolled_back(server: Server) -> None:
+    node = server.node
+    node.write("/etc/dovecot/local.conf", "service imap-login {\n  inet_listener imap {\n    port = 0\n  }\n}\n")
+    node.script("systemctl restart dovecot")
+    try:
+        server.add_raised("dovecot-imapd", lambda deb: with_fault(deb, "/usr/lib/dovecot/imap-login", "exit 1", server.lab.dir))
+        assert "no longer greets on port 993" in (reason := server.update("rolled-back", 150)), reason
+    finally:
+        node.script("rm /etc/dovecot/local.conf; systemctl restart dovecot")
 
 
 def broken_helper_or_plugin_is_rolled_back(server: Server) -> None:

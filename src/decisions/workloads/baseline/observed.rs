@@ -17,8 +17,10 @@ use crate::{container::ContainerEngine, process::Process};
 /// The units that are SSH servers. Only their ports get a banner probe.
 pub const SSH_UNITS: [&str; 5] =
     ["ssh.service", "sshd.service", "ssh.socket", "sshd.socket", "dropbear.service"];
-/// The ports of SMTP, POP3 and IMAP on which the server speaks first, and without TLS.
-pub const MAIL_PORTS: [u16; 4] = [25, 110, 143, 587];
+/// The ports of SMTP, POP3 and IMAP.
+pub const MAIL_PORTS: [u16; 7] = [25, 110, 143, 465, 587, 993, 995];
+/// Those of them on which the client begins, with TLS.
+pub const TLS_MAIL_PORTS: [u16; 3] = [465, 993, 995];
 /// Witnesses are probed on the port of DNS. A refused connection is an answer, too.
 pub const WITNESS_PORT: u16 = 53;
 
