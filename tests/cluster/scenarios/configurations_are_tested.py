@@ -57,13 +57,15 @@ def scenario(lab: Lab) -> None:
         node.script(SAVE)
 
     def run(case: Callable[[Node], Daemon]) -> None:
-        for node in [mailer] if case is exim else nodes:
+        for node in [mailer] if case in (exim, opendkim) else nodes:
             try:
                 check(lab, node, case(node))
             finally:
                 node.script(RESTORE)
 
-    run_cases(lab, [apache, openvpn, postfix, exim, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run)
+    run_cases(
+        lab, [apache, openvpn, postfix, exim, opendkim, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run
+    )
 
 
 def apache(node: Node) -> Daemon:
@@ -102,6 +104,14 @@ def exim(_: Node) -> Daemon:
     return Daemon(
         "exim4.service", {"sed -i '1i message_size_limt = 50M' /etc/exim4/exim4.conf.template": "message_size_limt"}, (add("# note"),)
     )
+
+
+def opendkim(node: Node) -> Daemon:
+    node.script(f"""
+        openssl genrsa -out /etc/dkimkeys/mail.private 2048; chown opendkim /etc/dkimkeys/mail.private
+        printf 'Domain shop.test\\nSelector mail\\nKeyFile /etc/dkimkeys/mail.private\\n' >> /etc/opendkim.conf; {SAVE}
+    """)
+    return Daemon("opendkim.service", {"chmod 666 /etc/dkimkeys/mail.private": "mail.private"})
 
 
 def dovecot(_: Node) -> Daemon:
