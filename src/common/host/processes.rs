@@ -156,6 +156,15 @@ pub fn parse_process_start(stat: &str) -> Option<Duration> {
     Some(Duration::from_millis(ticks * (1000 / USER_HZ)))
 }
 
+/// Returns whether the working directory or an open file of the process is below one of `directories`.
+#[must_use]
+pub fn uses_directory(pid: u32, directories: &[String]) -> bool {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let links = files.map(|entry| entry.path()).chain([format!("/proc/{pid}/cwd").into()]);
+    let mut paths = links.filter_map(|link| fs::read_link(link).ok());
+    paths.any(|path| directories.iter().any(|directory| path.starts_with(directory)))
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::SignedDuration;

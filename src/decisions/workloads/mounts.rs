@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     mount_points::{is_mount, mount_point},
-    record::{Container, RecordedContainer, Units, WorkloadRecord},
+    record::{Container, RecordedContainer, SystemdUnit, Units, WorkloadRecord},
     restore_policy::RestoreMode,
     rootless::prefix_with_user,
 };
@@ -89,6 +89,26 @@ impl WorkloadRecord {
             self.users.insert(user, own);
         }
         self
+    }
+
+    /// Returns whether one of the watched mounts is still being mounted.
+    #[must_use]
+    pub fn awaits_mount(&self, units: &Units) -> bool {
+        self.watched_mounts()
+            .into_iter()
+            .any(|name| units.get(name).is_some_and(|unit| unit.active == "activating"))
+    }
+
+    /// Returns the directories of the watched mounts that have come since the record, and after `service`.
+    #[must_use]
+    pub fn mounts_after(&self, service: &SystemdUnit, units: &Units) -> Vec<String> {
+        let mounts = self.watched_mounts().into_iter().filter_map(|name| units.get(name));
+        let is_late = |mount: &&SystemdUnit| {
+            mount.active == "active"
+                && mount.since > Some(self.taken)
+                && mount.since > service.since
+        };
+        mounts.filter(is_late).map(mount_point).collect()
     }
 
     /// Returns whether a mount of `recorded` has come since the record, and after the container. That then still

@@ -52,6 +52,7 @@ def scenario(lab: Lab) -> None:
         late_disk,
         late_disk_by_other_paths,
         disk_that_comes_after_the_stop,
+        late_disk_of_a_service,
         missing_disk,
         missing_disk_of_a_service,
         disk_that_comes_between_cycles,
@@ -119,6 +120,19 @@ def disk_that_comes_after_the_stop(server: SingleServer) -> None:
         server.update()
         assert sees_its_data(server), status_text(server.node)
         server.assert_no_alarm()
+
+
+def late_disk_of_a_service(server: SingleServer) -> None:
+    node = server.node
+    node.write("/etc/systemd/system/films.service", "[Service]\nExecStart=/usr/bin/env -C /mnt/usb sleep infinity\n")
+    node.wants("multi-user.target", "films.service")
+    node.script("systemctl daemon-reload; systemctl start films")
+    try:
+        server.add_kernel("echo 'until systemctl is-active films; do sleep 0.2; done; sleep 1' > /etc/lab-disk")
+        server.update()
+        assert node.script("cat /proc/$(systemctl show -P MainPID films)/cwd/photos/db || true") == "real\n"
+    finally:
+        node.script("systemctl stop films; rm /etc/systemd/system/films.service /etc/systemd/system/*/films.service; : > /etc/lab-disk")
 
 
 def missing_disk(server: SingleServer) -> None:

@@ -1,11 +1,50 @@
-//! Keeps containers from running on the empty directory below a file system that is missing, or has come late.
+//! Keeps workloads from running on the empty directory below a file system that is missing, or has come late.
 
-use lockkeeper_core::error::format_error_chain;
-use lockkeeper_workloads::{record::WorkloadRecord, restore_policy::RestoreMode};
+use std::time::Duration;
+
+use lockkeeper_core::{error::format_error_chain, reboot::stale::StaleRestartMode};
+use lockkeeper_host::processes::uses_directory;
+use lockkeeper_workloads::{
+    baseline::select::lasting_services, record::WorkloadRecord, restore_policy::RestoreMode,
+};
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::{observe::observe_workloads, record_file, replaced_sockets::restart_container};
-use crate::{context::ExecutorContext, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError, reboot::stale};
+
+/// Longer than systemd's own limit for a mount.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Waits for the slow file systems. A user's workload cannot do that itself.
+pub(super) async fn await_mounts(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<(), WorkloadError> {
+    let (began, names) = (Instant::now(), record.mount_unit_names());
+    while record.awaits_mount(&context.systemd.read_units(&names).await?)
+        && began.elapsed() < MOUNT_TIMEOUT
+    {
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// Restarts the services that hold on to the directory below a file system which has come after them.
+pub(super) async fn restart_covered_services(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<(), WorkloadError> {
+    let mounts = context.systemd.read_units(&record.mount_unit_names()).await?;
+    if mounts.values().all(|mount| mount.since <= Some(record.taken)) {
+        return Ok(());
+    }
+    let names = Vec::from_iter(lasting_services(record).map(|unit| unit.name.clone()));
+    let mut services = context.systemd.read_units(&names).await?;
+    services.retain(|_, unit| uses_directory(unit.main_pid, &record.mounts_after(unit, &mounts)));
+    let (names, why) = (Vec::from_iter(services.into_keys()), "whose file systems came late");
+    stale::restart_where_allowed(context, &names, StaleRestartMode::Auto, why).await
+}
 
 /// Stops or restarts such containers; those of a user are only restarted. Errors are only logged.
 pub(super) async fn settle_mounts(context: &ExecutorContext, record: &WorkloadRecord) {

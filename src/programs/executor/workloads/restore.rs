@@ -77,7 +77,17 @@ pub async fn restore_workloads(
         return Ok(Vec::new());
     };
     let record = context.apply_restore_exemptions(record).await;
-    let started = restore_recorded_workloads(context, &record, grace).await?;
+    let mut started = restore_recorded_workloads(context, &record, grace).await?;
+    if !record.lost.is_empty() {
+        mounts::await_mounts(context, &record).await?;
+        if let Some(stored) = record_file::load_workload_record(context)?
+            && let now = context.apply_restore_exemptions(stored).await
+            && now.lost != record.lost
+        {
+            started.extend(restore_recorded_workloads(context, &now, Duration::ZERO).await?);
+        }
+    }
+    mounts::restart_covered_services(context, &record).await?;
     if !record.containers.is_empty() {
         restart_containers_with_replaced_sockets(context, &record).await;
         // The restore may have brought mounts back.
