@@ -125,6 +125,7 @@ def scenario(lab: Lab) -> None:
             stopped_rival_gives_the_port_back,
             dead_daemon_of_an_init_script_is_an_outage,
             crash_of_an_updated_init_script_is_rolled_back,
+            wait_names_a_cycle_that_nobody_has_requested,
             installation_keeps_the_machine_awake,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
@@ -514,6 +515,16 @@ def crash_of_an_updated_init_script_is_rolled_back(server: Server) -> None:
     assert "its daemon has ended" in (reason := server.await_end(last, "rolled-back")), reason
     assert node.rebootctl("wait", check=False).returncode == 7
     assert node.processes("legacy.service") and server.quarantine(), status_text(node)
+
+
+def wait_names_a_cycle_that_nobody_has_requested(server: Server) -> None:
+    node = server.node
+    server.add_kernel(needs_reboot=False)
+    server.lab.publish()
+    node.rebootctl("apply", "--wait")
+    server.add_kernel("rebootctl wait > /run/lab-wait", needs_reboot=False)
+    server.update()
+    assert "not about the cycle under way" in node.script("cat /run/lab-wait")
 
 
 def installation_keeps_the_machine_awake(server: Server) -> None:

@@ -210,7 +210,17 @@ pub(super) async fn wait_for_request(
     json: bool,
 ) -> Result<u8, CliError> {
     let script = WaitArgs { wait: true, timeout, json };
-    follow_request(script, "").await?.print(script, json!({}))
+    let mut report = follow_request(script, "").await?;
+    if matches!(
+        report.stage,
+        RequestStage::Ended(RequestOutcome::Done | RequestOutcome::NothingToDo)
+    ) && let Ok(RequestProgressDoc { can_cancel: true, verdict, .. }) =
+        fetch_request_progress().await
+    {
+        report.message =
+            report.message.and("; but that is not about the cycle under way: ").and(verdict.text);
+    }
+    report.print(script, json!({}))
 }
 
 pub(super) async fn cancel_request(output: OutputFormat) -> Result<u8, CliError> {
