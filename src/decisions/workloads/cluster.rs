@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     boot::BootDependencyGraph,
+    mount_points::is_mount,
     owner::{WorkloadAfterReboot, WorkloadOwner, WorkloadStarter},
     record::WorkloadRecord,
     restore_policy::RestoreMode,
@@ -26,7 +27,7 @@ impl WorkloadKind {
     /// Classifies a systemd unit by the suffix of its name.
     #[must_use]
     pub fn from_unit_name(name: &str) -> Self {
-        if name.rsplit('.').next() == Some("mount") { Self::Mount } else { Self::Unit }
+        if is_mount(name) { Self::Mount } else { Self::Unit }
     }
 }
 

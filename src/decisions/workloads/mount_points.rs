@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use crate::{
-    cluster::WorkloadKind,
     container::Container,
     unit::{SystemdUnit, Units},
 };
@@ -31,7 +30,7 @@ const MANAGED_MOUNT_DIRS: [&str; 17] = [
 ];
 
 pub(crate) fn is_mount(name: &str) -> bool {
-    WorkloadKind::from_unit_name(name) == WorkloadKind::Mount
+    name.rsplit('.').next() == Some("mount")
 }
 
 /// Returns whether the system or an engine makes the mount at `path`.
