@@ -1,6 +1,11 @@
 //! Measures the file systems that updates and services write to.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -14,6 +19,8 @@ use crate::{
 /// A question to a network file system may hang.
 const LOCAL_TYPES: [&str; 9] =
     ["btrfs", "ext2", "ext3", "ext4", "f2fs", "tmpfs", "vfat", "xfs", "zfs"];
+/// How the types of such file systems begin.
+const SHARE_TYPES: [&str; 6] = ["9p", "ceph", "cifs", "fuse", "nfs", "smb"];
 const SYSTEM_DIRS: [&str; 7] = ["/boot", "/etc", "/opt", "/srv", "/tmp", "/usr", "/var"];
 const FEW_INODES: u64 = 100;
 
@@ -40,6 +47,22 @@ pub fn measure_disks(layout: &SystemPathLayout) -> BTreeMap<String, DiskState> {
         Some((mount.mount_point.display().to_string(), measure_disk(layout, &mount)?))
     };
     parse_mount_table(&table).filter(is_used).filter_map(measure).collect()
+}
+
+/// Returns whether the file system of `path` does not answer within `limit`. This wakes a disk that sleeps.
+pub async fn hangs(path: &Path, limit: Duration) -> bool {
+    let (path, (sender, receiver)) = (path.to_owned(), tokio::sync::oneshot::channel());
+    // The call cannot be cancelled, and the runtime would wait for a task of its own.
+    std::thread::spawn(move || sender.send(rustix::fs::statvfs(&path).is_ok()));
+    tokio::time::timeout(limit, receiver).await.is_err()
+}
+
+/// Returns the mount points of the file systems that a server or a daemon provides.
+#[must_use]
+pub fn list_shares(layout: &SystemPathLayout) -> Vec<PathBuf> {
+    let table = fs::read_to_string(layout.path_under_root("proc/1/mountinfo")).unwrap_or_default();
+    let is_share = |mount: &Mount| SHARE_TYPES.iter().any(|kind| mount.fs_type.starts_with(kind));
+    parse_mount_table(&table).filter(is_share).map(|mount| mount.mount_point).collect()
 }
 
 fn measure_disk(layout: &SystemPathLayout, mount: &Mount) -> Option<DiskState> {

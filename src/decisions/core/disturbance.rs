@@ -21,6 +21,8 @@ pub enum DisturbanceKind {
     NoInodes,
     ReadOnly,
     IoErrors,
+    /// A file system is no longer mounted, or does not answer.
+    Away,
     OutOfMemory,
     /// systemd has ended a service that was still starting, as one does that waits for its cluster.
     TimedOut,
@@ -59,6 +61,7 @@ impl fmt::Display for Disturbance {
             DisturbanceKind::NoInodes => "has no free inodes",
             DisturbanceKind::ReadOnly => "has become read-only",
             DisturbanceKind::IoErrors => "has I/O errors",
+            DisturbanceKind::Away => "is not mounted, or does not answer",
             DisturbanceKind::OutOfMemory => "ran out of memory",
             DisturbanceKind::TimedOut => "did not finish starting",
             DisturbanceKind::Unchecked => "could not be checked",

@@ -53,7 +53,11 @@ pub(crate) fn administrators_mounts(units: &Units) -> impl Iterator<Item = (&Sys
 
 /// Returns the mount point of a mount unit, by unescaping the unit's name (systemd.unit(5)).
 pub(crate) fn mount_point(unit: &SystemdUnit) -> String {
-    let name = unit.name.rsplit_once('.').map_or(unit.name.as_str(), |(name, _)| name);
+    mount_point_of_name(&unit.name)
+}
+
+pub(crate) fn mount_point_of_name(unit: &str) -> String {
+    let name = unit.rsplit_once('.').map_or(unit, |(name, _)| name);
     let mut path = vec![b'/'];
     let mut rest = name.as_bytes();
     while let Some((letter, after)) = rest.split_first() {

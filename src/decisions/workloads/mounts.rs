@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    mount_points::{is_mount, mount_point},
+    mount_points::{is_mount, mount_point, mount_point_of_name},
     record::{Container, RecordedContainer, SystemdUnit, Units, WorkloadRecord},
     restore_policy::RestoreMode,
     rootless::prefix_with_user,
@@ -89,6 +89,13 @@ impl WorkloadRecord {
             self.users.insert(user, own);
         }
         self
+    }
+
+    /// Returns the directories of the watched mounts that are missing.
+    #[must_use]
+    pub fn missing_mount_points(&self, units: &Units) -> Vec<String> {
+        let missing = self.watched_mounts().into_iter().filter(|mount| is_missing(mount, units));
+        missing.map(|mount| mount_point_of_name(mount)).collect()
     }
 
     /// Returns whether one of the watched mounts is still being mounted.

@@ -1,13 +1,14 @@
 //! Measures what else than a bad version can explain a failure: the disks, the memory, and kills.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
+use futures_util::future::join_all;
 use jiff::Timestamp;
 use lockkeeper_api::executor::InstallReport;
 use lockkeeper_containers as containers;
 use lockkeeper_core::disturbance::{Disturbance, DisturbanceKind as Kind};
 use lockkeeper_host::{
-    disks::{DiskState, measure_disks},
+    disks::{DiskState, hangs, list_shares, measure_disks},
     state_file::{self, StateFileError},
 };
 use lockkeeper_systemd::{lingering::LingeringUser, unit_failures::UnitFailure};
@@ -23,6 +24,8 @@ use crate::{
 };
 
 const DISKS_SCHEMA: u32 = 1;
+/// Each health check that fails waits this long for a share that hangs.
+const SHARE_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_BY_SIGKILL: i64 = 137;
 
 /// The file systems as they were when the last job began.
@@ -66,6 +69,20 @@ pub(crate) fn find_disk_faults(
     found
 }
 
+/// Returns the file systems that hang, and the optional ones of the record that are missing.
+async fn find_absent_mounts(context: &ExecutorContext) -> Vec<Disturbance> {
+    let questions = list_shares(&context.layout).into_iter().map(|share| async move {
+        hangs(&share, SHARE_TIMEOUT).await.then(|| share.display().to_string())
+    });
+    let mut absent = Vec::from_iter(join_all(questions).await.into_iter().flatten());
+    if let Ok(Some(record)) = record_file::load_workload_record(context)
+        && let Ok(units) = context.systemd.read_units(&record.mount_unit_names()).await
+    {
+        absent.extend(record.missing_mount_points(&units));
+    }
+    absent.iter().map(|mount| Disturbance::new(Kind::Away, mount)).collect()
+}
+
 /// Returns what has disturbed the machine, lockkeeper's own units or the `failing` workloads since `since`.
 pub(crate) async fn find(
     context: &ExecutorContext,
@@ -77,6 +94,7 @@ pub(crate) async fn find(
         .flatten()
         .unwrap_or_default();
     let mut found = find_disk_faults(context, Some(&before.disks));
+    found.extend(find_absent_mounts(context).await);
     let mut by_user: BTreeMap<Option<&str>, Vec<&str>> = [(None, Vec::new())].into();
     for name in failing {
         let (user, local) = split_user_prefix(name).unzip();

@@ -3,7 +3,10 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper_host::mounts::{Mount, find_mount_containing_path, parse_mount_table};
+use lockkeeper_host::{
+    disks::hangs,
+    mounts::{Mount, find_mount_containing_path, parse_mount_table},
+};
 use lockkeeper_workloads::container::Container;
 
 /// A rootless engine has its own copies of these.
@@ -26,10 +29,7 @@ pub fn add_real_sources(containers: &mut [Container]) {
 /// Returns a source of `containers` whose file system does not answer. This wakes a disk that sleeps.
 pub async fn find_hanging_source(containers: &[Container]) -> Option<&PathBuf> {
     for source in containers.iter().flat_map(|container| &container.bind_sources) {
-        let (path, (sender, receiver)) = (source.clone(), tokio::sync::oneshot::channel());
-        // The call cannot be cancelled, and the runtime would wait for a task of its own.
-        std::thread::spawn(move || sender.send(rustix::fs::statvfs(&path).is_ok()));
-        if tokio::time::timeout(FILE_SYSTEM_TIMEOUT, receiver).await.is_err() {
+        if hangs(source, FILE_SYSTEM_TIMEOUT).await {
             return Some(source);
         }
     }

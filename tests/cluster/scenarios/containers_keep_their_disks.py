@@ -60,6 +60,7 @@ def scenario(lab: Lab) -> None:
         disk_mounted_by_hand,
         restarted_file_system,
         hanging_file_system,
+        absent_disk_is_no_evidence,
         silent_site,
     )
 
@@ -217,6 +218,25 @@ def hanging_file_system(server: SingleServer) -> None:
             server.update(timeout=45)
         finally:
             node.script("systemctl kill --signal=CONT pool")
+
+
+def absent_disk_is_no_evidence(server: SingleServer) -> None:
+    node = server.node
+    node.script("systemctl start pool mnt-usb.mount")
+    node.write("/etc/systemd/system/films.service", "[Service]\nExecStart=/bin/sh -c 'test -e /run/away && exit 1; exec sleep inf'\n")
+    node.write("/etc/systemd/system/mnt-usb.mount.d/away.conf", "[Unit]\nAssertPathExists=!/run/away\n")
+    node.script("systemctl daemon-reload; systemctl start films")
+    ends = "systemctl kill --signal=STOP pool; systemctl stop mnt-usb.mount; systemctl restart films"
+    server.add_kernel(f"touch /run/away; {ends}", needs_reboot=False)
+    try:
+        last = server.offer()
+        until("the rollback begins", lambda: node.phase() == "undoing", 90, 0.1, lambda: status_text(node))
+    finally:
+        node.script("rm -f /run/away; systemctl kill --signal=CONT pool; systemctl start mnt-usb.mount films")
+    reason = server.await_end(last, "rolled-back")
+    node.script("systemctl stop films")
+    assert all(f"{mount} is not mounted, or does not answer" in reason for mount in ("/mnt/pool", "/mnt/usb")), reason
+    assert "faulted" in str(node.state()), node.state()
 
 
 def silent_site(server: SingleServer) -> None:

@@ -70,15 +70,14 @@ impl Outcome {
     #[must_use]
     pub fn of_failure(disturbances: &[Disturbance]) -> Self {
         use DisturbanceKind::{
-            DiskFull, Interrupted, IoErrors, Killed, NoInodes, NotStarted, OutOfMemory, ReadOnly,
-            TimedOut, Unchecked,
+            Away, DiskFull, Interrupted, IoErrors, Killed, NoInodes, NotStarted, OutOfMemory,
+            ReadOnly, TimedOut, Unchecked,
         };
         let outcomes = disturbances.iter().map(|disturbance| match disturbance.kind {
             NotStarted => Self::Blocked,
             _ if disturbance.is_old => Self::Unsound,
-            DiskFull | NoInodes | ReadOnly | IoErrors | OutOfMemory | TimedOut | Unchecked => {
-                Self::Faulted
-            }
+            DiskFull | NoInodes | ReadOnly | IoErrors | Away | OutOfMemory | TimedOut
+            | Unchecked => Self::Faulted,
             Killed | Interrupted => Self::Killed,
         });
         outcomes.min().unwrap_or(Self::Failed)
