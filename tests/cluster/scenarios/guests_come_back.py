@@ -74,6 +74,7 @@ def scenario(lab: Lab) -> None:
         what_was_made_by_hand_is_named_beforehand,
         deleted_image_holds_the_reboot,
         copy_of_a_disk_is_awaited,
+        flushed_nat_is_an_incident,
         incus_survives_its_rollback,
         installation_in_a_guest_is_awaited,
         migrated_guest_is_not_started,
@@ -186,6 +187,21 @@ def copy_of_a_disk_is_awaited(host: Host) -> None:
         last = host.offer()
         host.await_wait_for_job("a copy or a migration of guest db", lambda: node.boots == boots)
     host.await_end(last, timeout=240)
+
+
+def flushed_nat_is_an_incident(host: Host) -> None:
+    node = host.node
+    node.write("/root/outer.xml", '<network><name>outer</name><forward mode="nat"/><ip address="10.98.0.1" prefix="24"/></network>')
+    node.script("virsh net-create /root/outer.xml; incus network create shops ipv4.address=10.97.0.1/24 ipv4.nat=true ipv6.address=none")
+    try:
+        host.add_kernel("nft flush ruleset", needs_reboot=False)
+        host.update()
+        assert not host.is_healthy() and not host.quarantine(), status_text(node)
+        assert all(f"nat of the guests in 10.{net}.0.0/24" in str(node.verdicts()) for net in (97, 98)), node.verdicts()
+        node.script("systemctl restart libvirtd lxc-net incus; virsh net-list; incus network list")
+        host.await_end_of_incident("nat of the guests")
+    finally:
+        node.script("virsh net-destroy outer; incus network delete shops")
 
 
 def incus_survives_its_rollback(host: Host) -> None:

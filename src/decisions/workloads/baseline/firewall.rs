@@ -22,6 +22,7 @@ pub const BAN_SERVICES: [&str; 3] =
 
 const DROP: &str = "DROP";
 const INPUT: &str = "INPUT";
+const NAT_OF_GUESTS: &str = "nat of the guests in ";
 
 /// For each table and chain, the targets that a packet of any sender can reach.
 #[derive(Default)]
@@ -53,18 +54,30 @@ pub fn is_nat(name: &str) -> bool {
     name.starts_with("nat ")
 }
 
+/// Returns whether this name is the NAT that libvirt, LXC or Incus has set up for a network of guests.
+#[must_use]
+pub fn is_nat_of_guests(name: &str) -> bool {
+    name.starts_with(NAT_OF_GUESTS)
+}
+
 fn nat_name(source: Option<&str>) -> String {
     format!("nat {}", source.unwrap_or("all").trim_end_matches("/32"))
 }
 
-/// The rules of Docker, LXC and Incus exclude their bridge or its network, or name a protocol. Other programs use
-/// chains of their own.
+/// The rules for guests exclude their own network. Those of Docker exclude its bridge, or name a protocol. Other
+/// programs use chains of their own.
 fn nat_of_iptables(words: &[&str]) -> Option<String> {
     let after = |option| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
     if words[1] == "PREROUTING" && after("-j") == Some("DNAT") {
         return Some(format!("nat port {}", after("--dport")?));
     }
     let excludes = |option| words.windows(2).any(|pair| pair == ["!", option]);
+    if after("-j") == Some("MASQUERADE")
+        && excludes("-d")
+        && let Some(network) = after("-s").filter(|source| after("-d") == Some(source))
+    {
+        return Some(format!("{NAT_OF_GUESTS}{network}"));
+    }
     let is_of_engine = excludes("-o")
         || words.contains(&"-p")
         || (excludes("-d") && after("-j") == Some("MASQUERADE"));
@@ -83,15 +96,21 @@ fn nat_of_nftables(statements: &[Value]) -> Option<String> {
     let is_of_engine = matches().filter(|one| one["op"] == "!=").any(|one| {
         one["left"]["meta"]["key"] == "oifname" || one["left"]["payload"]["field"] == "daddr"
     });
-    let source = matches().find(|one| one["left"]["payload"]["field"] == "saddr");
-    let source =
-        source.map(|one| &one["right"]).and_then(|right| match right["prefix"]["addr"].as_str() {
+    let address = |field: &str| {
+        let right = &matches().find(|one| one["left"]["payload"]["field"] == field)?["right"];
+        match right["prefix"]["addr"].as_str() {
             Some(address) => Some(format!("{address}/{}", right["prefix"]["len"])),
             None => right.as_str().map(str::to_owned),
-        });
-    let translates =
-        statements.iter().any(|one| one.get("masquerade").or_else(|| one.get("snat")).is_some());
-    (translates && !is_of_engine).then(|| nat_name(source.as_deref()))
+        }
+    };
+    statements.iter().find(|one| one.get("masquerade").or_else(|| one.get("snat")).is_some())?;
+    match address("saddr") {
+        source if !is_of_engine => Some(nat_name(source.as_deref())),
+        Some(network) if address("daddr").as_ref() == Some(&network) => {
+            Some(format!("{NAT_OF_GUESTS}{network}"))
+        }
+        _ => None,
+    }
 }
 
 /// Reads the output of `iptables-save`, for the `family` `ip` or `ip6`.
@@ -249,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_administrators_source_nat_counts() {
+    fn the_nat_of_an_administrator_and_of_guests_counts_but_not_that_of_an_engine() {
         let saved = "*nat\n-A POSTROUTING -s 10.8.0.0/24 -o eth0 -j MASQUERADE\n-A POSTROUTING -j SNAT --to-source 192.0.2.1\n\
             -A PREROUTING -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.0.3.10:80\n\
             -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE\n-A LIBVIRT_PRT -s 192.168.122.0/24 -j MASQUERADE\n\
@@ -257,7 +276,7 @@ mod tests {
             -A POSTROUTING -s 172.17.0.2/32 -d 172.17.0.2/32 -p tcp -m tcp --dport 80 -j MASQUERADE\n";
         assert_eq!(
             Vec::from_iter(tables_of_iptables("ip", saved)),
-            ["nat 10.8.0.0/24", "nat all", "nat port 8080"]
+            ["nat 10.8.0.0/24", "nat all", "nat of the guests in 10.0.3.0/24", "nat port 8080"]
         );
         let rule = |chain, addr| {
             let source = json!({"op": "==", "left": {"payload": {"field": "saddr"}}, "right": {"prefix": {"addr": addr, "len": 24}}});

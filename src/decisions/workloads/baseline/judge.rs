@@ -7,7 +7,7 @@ use lockkeeper_core::reason::Reason;
 
 use super::{
     BaselineFact,
-    firewall::is_nat,
+    firewall::{is_nat, is_nat_of_guests},
     guest::Guest,
     observed::{
         BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Port,
@@ -184,6 +184,12 @@ impl BaselineComparison<'_> {
             }
             BaselineFact::Program(program) => self.judge_program(program),
             BaselineFact::Guest(guest) => self.judge_guest(guest),
+            // A network without guests may not be meant to start with the machine.
+            BaselineFact::Firewall { table, .. }
+                if is_nat_of_guests(table) && self.now.has_rebooted =>
+            {
+                BaselineFactStatus::Undecided
+            }
             BaselineFact::Firewall { table, .. } => {
                 fact_status_from_condition(self.now.firewalls.contains(table), || {
                     format!(

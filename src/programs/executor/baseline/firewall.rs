@@ -16,8 +16,8 @@ use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
         firewall::{
-            BAN_SERVICES, FIREWALL_SERVICES, NFTABLES_SERVICE, is_nat, tables_of_iptables,
-            tables_of_nftables,
+            BAN_SERVICES, FIREWALL_SERVICES, NFTABLES_SERVICE, is_nat, is_nat_of_guests,
+            tables_of_iptables, tables_of_nftables,
         },
     },
     unit::SystemdUnit,
@@ -130,7 +130,7 @@ async fn find_services_in_use(
 
 pub(super) async fn find_facts(context: &ExecutorContext) -> Result<Vec<BaselineFact>, String> {
     let mut tables = measure(context).await?;
-    if !tables.iter().any(|name| is_nat(name) && name != FORWARDING) {
+    if !tables.iter().any(|name| is_nat(name) && !is_nat_of_guests(name) && name != FORWARDING) {
         tables.remove(FORWARDING);
     }
     if tables.is_empty() {
@@ -141,8 +141,9 @@ pub(super) async fn find_facts(context: &ExecutorContext) -> Result<Vec<Baseline
             .await;
     let has_service = !services.map_err(|error| format_error_chain(&error))?.is_empty();
     let fact = |table: String| {
-        let is_saved =
-            has_service || programs::has_come_back(context, &BaselineFact::firewall_name(&table));
+        let is_saved = has_service
+            || is_nat_of_guests(&table)
+            || programs::has_come_back(context, &BaselineFact::firewall_name(&table));
         BaselineFact::Firewall { table, is_saved }
     };
     Ok(tables.into_iter().map(fact).collect())
