@@ -124,7 +124,7 @@ OUTDATED = {
     "guests": ("trixie", GUESTS),
     "firewalls": ("bookworm", f"{MINIMAL} busybox-static firewalld iptables-persistent nftables"),
     "daemons-12": ("bookworm", DAEMONS),
-    "exim": ("bookworm", f"{MINIMAL} exim4-daemon-light opendkim openssl"),
+    "exim": ("bookworm", f"{MINIMAL} dnsmasq exim4-daemon-light opendkim openssl"),
     "daemons-13": ("trixie", DAEMONS),
     "databases": ("bookworm", f"{MINIMAL} less mariadb-server redis-server"),
     "old-code": ("bookworm", f"{MINIMAL} cron dbus-user-session unattended-upgrades"),

@@ -42,7 +42,7 @@ class Daemon:
 
 def scenario(lab: Lab) -> None:
     nodes = [lab.node(f"debian-{release}", f"daemons-{release}") for release in (12, 13)]
-    # It conflicts with Postfix.
+    # Exim conflicts with Postfix, and dnsmasq with BIND.
     mailer = lab.node("mailer", "exim")
     for node in [*nodes, mailer]:
         # BIND has port 53.
@@ -57,15 +57,14 @@ def scenario(lab: Lab) -> None:
         node.script(SAVE)
 
     def run(case: Callable[[Node], Daemon]) -> None:
-        for node in [mailer] if case in (exim, opendkim) else nodes:
+        for node in [mailer] if case in (exim, opendkim, dnsmasq) else nodes:
             try:
                 check(lab, node, case(node))
             finally:
                 node.script(RESTORE)
 
-    run_cases(
-        lab, [apache, openvpn, postfix, exim, opendkim, dovecot, php_fpm, unbound, bind, samba, mariadb, fail2ban, nftables, sssd], run
-    )
+    cases = [apache, openvpn, postfix, exim, opendkim, dovecot, php_fpm, unbound, bind, dnsmasq, samba, mariadb, fail2ban, nftables, sssd]
+    run_cases(lab, cases, run)
 
 
 def apache(node: Node) -> Daemon:
@@ -161,6 +160,12 @@ def bind(node: Node) -> Daemon:
         },
         ('echo \'zone "example.com" { type master; file "/etc/bind/gone"; };\' >> /etc/bind/named.conf.local',),
     )
+
+
+def dnsmasq(node: Node) -> Daemon:
+    node.script(f"touch /etc/dnsmasq.d/vpn.conf; {SAVE}")
+    add = "echo '{}' >> /etc/dnsmasq.d/vpn.conf".format
+    return Daemon("dnsmasq.service", {add("adress=/nas.test/10.8.0.9"): "bad option"}, (add("address=/nas.test/10.8.0.9"),))
 
 
 def samba(_: Node) -> Daemon:
