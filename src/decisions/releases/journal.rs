@@ -1,7 +1,12 @@
 //! A node's record of what each release has changed on it, so that a recall can undo exactly that.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
-use lockkeeper_core::packages::plan::{PackageRemoval, Plan, PlanId};
+use lockkeeper_core::packages::{
+    deb_version::compare_deb_versions,
+    plan::{PackageRemoval, Plan, PlanId},
+};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
@@ -121,6 +126,18 @@ impl ReleaseJournal {
             plan.packages.iter().any(|package| (&package.name, &package.to) == (name, version))
         };
         (!updates.is_empty() && updates.iter().all(is_planned)).then_some(release)
+    }
+
+    /// Returns whether somebody has downgraded a package that `release` had upgraded. `installed` has the versions
+    /// by `name:arch`.
+    #[must_use]
+    pub fn is_downgraded(&self, release: &Version, installed: &BTreeMap<String, String>) -> bool {
+        let last = self.installations.last().filter(|last| last.release == *release);
+        last.into_iter().flat_map(|last| &last.changes).any(|change| {
+            let now = installed.get(&format!("{}:{}", change.name, change.arch));
+            now.zip(change.to.as_ref())
+                .is_some_and(|(now, to)| compare_deb_versions(now, to).is_lt())
+        })
     }
 
     /// Forgets an installation that was rolled back.

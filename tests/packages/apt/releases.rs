@@ -254,6 +254,20 @@ async fn a_later_release_does_not_bring_back_all_that_an_administrator_has_rolle
 }
 
 #[tokio::test]
+async fn a_release_is_reported_as_taken_back_after_a_downgrade_by_hand() {
+    let fixture = ChannelFixture::new().await;
+    fixture.node.apt_mark(&["hold", "beta"]);
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    fixture.update().await;
+    let release = fixture.check().await.1;
+    assert_eq!((release.current, release.taken_back.len()), (Some(Version::new(1, 0, 0)), 0));
+    fixture.node.apt(&["update"]);
+    fixture.node.apt(&["install", "--allow-downgrades", "alpha=1.0"]);
+    fixture.node.apt_mark(&["hold", "alpha"]);
+    assert_eq!(Vec::from_iter(fixture.check().await.1.taken_back), [Version::new(1, 0, 0)]);
+}
+
+#[tokio::test]
 async fn a_release_whose_failure_was_accepted_is_current_only_once_nothing_is_missing() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;

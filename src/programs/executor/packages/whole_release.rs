@@ -55,6 +55,9 @@ pub(super) async fn plan_all_or_nothing(
         coverage.missing.push(why);
         keep_back_whole_plan(found);
     }
+    // For the channel's timer, a downgrade by hand says the same as a rollback.
+    let current = offer.report.current.clone();
+    offer.report.taken_back.extend(current.filter(|it| journal.is_downgraded(it, &installed)));
     offer.record_coverage(coverage);
     found.going_back = going_back::complete_plan(layout, offer, found, &installed);
     Ok(())
