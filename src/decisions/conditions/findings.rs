@@ -230,7 +230,8 @@ finding_codes! {
     /// The agent or a probe cannot read or use a file that the configuration names: a certificate,
     /// a token, a webhook's URL or template. Only root sees it.
     FileUnusable = "file-unusable", Trouble;
-    /// One of [your checks](health.md) is failing. A check that fails before an update is ignored
+    /// One of [your checks](health.md) is failing, or sshd or a mail server [does not
+    /// greet](reachability.md#limits) the machine itself. A check that fails before an update is ignored
     /// after it, so a misspelt check has no effect. Only root and the group `lockkeeper` see it.
     CheckFails = "check-fails", Warning;
     /// Any reboot [loses this workload](workloads.md#before-the-reboot) or makes it conflict with

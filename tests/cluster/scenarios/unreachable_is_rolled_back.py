@@ -45,6 +45,7 @@ def scenario(lab: Lab) -> None:
     server.run(
         workloads_lists_the_baseline,
         workloads_names_a_supervised_program,
+        doctor_names_an_sshd_that_refuses_the_check,
         lost_port_is_rolled_back,
         ignored_port_may_close,
         port_holder_is_named,
@@ -72,6 +73,17 @@ def workloads_names_a_supervised_program(server: SshServer) -> None:
     shown = node.rebootctl("workloads", check=False).stdout
     node.run("supervisorctl", "stop", "night-import")
     assert "night-import" in shown, shown
+
+
+def doctor_names_an_sshd_that_refuses_the_check(server: SshServer) -> None:
+    node, warning = server.node, "ssh 22 does not greet"
+    try:
+        node.script("echo 'ALL: ALL' > /etc/hosts.deny")
+        assert warning in node.rebootctl("doctor", check=False).stdout
+        node.script("echo 'sshd: localhost' > /etc/hosts.allow")
+        assert warning not in node.rebootctl("doctor", check=False).stdout and "ssh 22" in server.facts()
+    finally:
+        node.script("rm -f /etc/hosts.deny /etc/hosts.allow")
 
 
 def lost_port_is_rolled_back(server: SshServer) -> None:

@@ -179,6 +179,23 @@ impl NetworkState {
         !address.is_loopback() && self.addresses.iter().all(|local| local.address != address)
     }
 
+    /// Describes the servers that do not greet the machine itself, so that no update of theirs can be checked.
+    #[must_use]
+    pub fn describe_silent_servers(&self) -> Vec<String> {
+        // The other ports of an SSH server that answers are forwarded for sessions.
+        let is_ssh_silent = self.ssh.values().all(Result::is_err);
+        let ssh = self.ssh.iter().filter(|_| is_ssh_silent).map(|probe| ("ssh", probe));
+        let probes = ssh.chain(self.mail.iter().map(|probe| ("mail", probe)));
+        let describe = |(kind, (port, result)): (&str, (&u16, &Result<(), String>))| {
+            let error = result.as_ref().err()?;
+            Some(format!(
+                "{kind} {port} does not greet this machine itself ({error}), as when \
+                 /etc/hosts.allow lacks localhost"
+            ))
+        };
+        probes.filter_map(describe).collect()
+    }
+
     /// Returns the witnesses that answered.
     pub fn answering_witnesses(&self) -> impl Iterator<Item = SocketAddr> {
         answering_addresses(&self.witnesses)

@@ -69,12 +69,13 @@ pub(crate) struct BaselineReport {
 }
 
 /// Returns `record` with the facts that hold now. If the network cannot be inspected, the record
-/// gets a warning instead: a check counts only if it has passed before the update.
+/// gets a warning instead: a check counts only if it has passed before the update. Also returns the
+/// servers that cannot be checked.
 pub(crate) async fn add_network_baseline_to_record(
     context: &ExecutorContext,
     mut record: WorkloadRecord,
     purpose: NetworkBaselinePurpose,
-) -> WorkloadRecord {
+) -> (WorkloadRecord, Vec<String>) {
     let config = context.current_settings();
     let _state = context.baseline_state.lock().await;
     let required = context.apply_restore_exemptions(record.clone()).await;
@@ -148,7 +149,7 @@ pub(crate) async fn add_network_baseline_to_record(
         sites::find_site_facts(context, &required, &now.network, &config.verify.ignore).await,
     );
     info!(facts = record.baseline.len(), millis, "took the baseline");
-    record
+    (record, now.network.describe_silent_servers())
 }
 
 /// Checks the facts in `record`. `running` names the recorded workloads that run.

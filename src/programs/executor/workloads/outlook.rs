@@ -43,7 +43,7 @@ pub(crate) async fn predict_all_workloads_after_reboot(
     users::predict_all_users_reboot_outlook(context, &mut outlook).await?;
     let lost = losses::load(context).names().into_iter();
     outlook.failing = lost.chain(outlook.failing).collect::<BTreeSet<_>>().into_iter().collect();
-    outlook.checks = checks::currently_failing_health_checks(context).await;
+    outlook.checks.extend(checks::currently_failing_health_checks(context).await);
     if outlook.blocking.is_empty()
         && outlook.workloads.iter().any(|row| row.name.starts_with("container "))
     {
@@ -90,14 +90,15 @@ pub(crate) async fn predict_own_workloads_after_reboot(
         )
         .await;
     // The per-user helper shares the machine's network, and has no baseline of its own.
-    let record = if context.systemd.runtime_dir().is_none() {
+    let (record, silent) = if context.systemd.runtime_dir().is_none() {
         baseline::add_network_baseline_to_record(context, record, NetworkBaselinePurpose::Preview)
             .await
     } else {
-        record
+        (record, Vec::new())
     };
     let mut outlook = RebootOutlook::predict(&record, &boot);
     outlook.add_baseline(&record.baseline);
+    outlook.checks = silent;
     outlook.blocking.extend(engine_error);
     outlook.risks.extend(found.engine_warnings);
     let mut stopped = context.systemd.stopped_services().await?;

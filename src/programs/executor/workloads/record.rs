@@ -42,9 +42,10 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
         warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }
     let record = WorkloadRecord { checks: already_failing_health_checks(context).await?, ..record };
-    let record =
+    let (mut record, silent) =
         baseline::add_network_baseline_to_record(context, record, NetworkBaselinePurpose::Update)
             .await;
+    record.warnings.extend(silent);
     // A new cycle begins, so services that an earlier cycle restarted may be restarted again.
     stale::clear_restarted_services_list(context)?;
     *context.lock_restore_progress() = RestoreProgress::default();
