@@ -11,7 +11,7 @@ from lab.repo import Kind
 from lab.wait import until
 
 PACKAGES = {"lab-kernel": Kind.REBOOT}
-APPLY = "  - rebootctl apply --json\n"
+APPLY = "  - rebootctl apply --json || true\n"
 LOG = "/var/log/cloud-init-output.log"
 
 
@@ -22,7 +22,18 @@ def scenario(lab: Lab) -> None:
     provision(lab, join, "web-12", "provisioning")
     # There, one process runs all stages of cloud-init.
     provision(lab, join, "web-13", "provisioning-13")
+    urgent_fix_fails_no_provisioning(lab, join)
     freeze_is_respected(lab, join)
+
+
+def urgent_fix_fails_no_provisioning(lab: Lab, join: str) -> None:
+    node = fresh_node(lab, "urgent", user_data(lab, join).replace("rebootctl run -- true", "rebootctl apply lab-kernel"), "provisioning")
+    node.path("/etc/apt/sources.list.d/lab.sources").unlink()
+    node.write("/etc/lockkeeper/conf.d/50-quick.toml", QUICK_SETTINGS)
+    node.start()
+    result = until("cloud-init ends", lambda: node.read("/var/lib/cloud/data/result.json"), 120, 0.5, lambda: node.read(LOG))
+    assert json.loads(result)["v1"]["errors"] == [] and "single packages" in node.read(LOG), f"{result}\n{node.read(LOG)}"
+    until("the fix is in", lambda: node.boots == 2 and node.phase() == "steady", 120, 0.5, node.explain)
 
 
 def freeze_is_respected(lab: Lab, join: str) -> None:

@@ -25,4 +25,5 @@ runcmd:
   # A request would override a freeze.
   - if rebootctl windows --json | grep -Eq '"reason":.?"frozen"'; then exit 0; fi
   # Without --wait, the update begins when cloud-init has ended, so its reboot interrupts nothing.
-  - rebootctl apply --json
+  # It is refused while an urgent fix goes first. The other updates then come in the window.
+  - rebootctl apply --json || true
