@@ -440,11 +440,12 @@ impl Agent {
         let notes =
             self.notes.notes.iter().filter(|note| is_current || !note.is_about_kernel_pin());
         let is_idle = self.state.phase.job_holding_slot().is_none();
+        let is_unchanged = is_idle || self.state.phase.clone().into_cancelled().is_some();
         let out_of_service = self
             .service
             .outage
             .as_ref()
-            .filter(|_| is_idle)
+            .filter(|_| is_unchanged)
             .and_then(|outage| outage.verdict(now.wall));
         let incomplete_fix =
             self.history.pending().incomplete_fix_verdict(&self.state).filter(|_| is_idle);

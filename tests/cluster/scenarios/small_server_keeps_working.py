@@ -96,6 +96,7 @@ def scenario(lab: Lab) -> None:
         Server(lab).run(
             application_that_never_starts_is_an_outage,
             quarantined_version_from_the_provisioning_is_reported,
+            restart_loop_stays_an_outage,
             perl_module_reaches_its_service,
             perl_module_reaches_an_own_application,
             python_module_reaches_an_application_server,
@@ -333,17 +334,37 @@ def reverted_update_is_reported(server: Server) -> None:
     assert not is_reported(), node.explain()
 
 
+def restart_loop_stays_an_outage(server: Server) -> None:
+    node, hook = server.node, "/etc/lockkeeper/hooks.d/pre-apply/50-ask"
+    service = "ExecStart=/bin/sh -c 'test -e /run/typo && exit 1; exec sleep inf'\nRestart=on-failure\nRestartSec=60"
+    node.write("/etc/systemd/system/loop.service", f"[Service]\n{service}\n")
+    node.script("systemctl start loop")
+    try:
+        node.look()
+        server.add_kernel("touch /run/typo; systemctl restart loop", needs_reboot=False)
+        server.update("rolled-back")
+        assert not server.is_healthy(), status_text(node)
+        node.write(hook, "#!/bin/sh\nrebootctl healthy; echo $? > /run/healthy\n", 0o755)
+        last = node.state()["last"]
+        node.rebootctl("rehearse", "--now", check=False)
+        until("the drain has asked", lambda: node.script("cat /run/healthy || true"), 30, 0.5, node.explain)
+        assert node.script("cat /run/healthy") == "1\n"
+        until("the cycle ends", lambda: node.state()["last"] != last, 90, 0.5, node.explain)
+    finally:
+        node.script(f"rm -f /run/typo {hook}; systemctl stop loop; rm /etc/systemd/system/loop.service; systemctl daemon-reload")
+
+
 def purged_setup_is_reported(server: Server) -> None:
     """As Puppet does with `purge => true`."""
     node = server.node
     server.add_kernel(needs_reboot=False)
     server.update()
-    node.script("mv /etc/lockkeeper/conf.d/10-init.toml /root; systemctl reload lockkeeperd")
+    node.script("mv /etc/lockkeeper/conf.d/10-init.toml /root; systemctl restart lockkeeperd")
     try:
         node.look()
         assert "sets a strategy any more" in status_text(node), status_text(node)
     finally:
-        node.script("mv /root/10-init.toml /etc/lockkeeper/conf.d; systemctl reload lockkeeperd")
+        node.script("mv /root/10-init.toml /etc/lockkeeper/conf.d; systemctl restart lockkeeperd")
 
 
 def bypassed_quarantine_is_reported(server: Server) -> None:

@@ -25,7 +25,10 @@ pub(super) async fn report_losses(
     let back = &losses.names() - &down;
     losses::edit(context, |stored| stored.keep_only(&(&stored.names() - &back)))?;
     losses.keep_only(&down);
-    report.faults.extend(losses.faults(&report.failing));
+    // A service in a restart loop looks as if it were only starting, until it has failed often enough.
+    let has_failed = report.faults.iter().any(|fault| fault.has_failed);
+    let reported = if has_failed { report.failing.clone() } else { BTreeSet::new() };
+    report.faults.extend(losses.faults(&reported));
     report.failing.extend(down);
     Ok(())
 }
