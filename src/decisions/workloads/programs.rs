@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::reboot::stale::hosts_other_workloads;
+use lockkeeper_core::{glob::matches_any_glob, reboot::stale::hosts_other_workloads};
 
 use crate::{
     baseline::program::{Comeback, Program},
@@ -54,21 +54,30 @@ const INTERACTIVE: [&str; 24] = [
 /// Packages keep the helpers of their services here, and start them on demand.
 const HELPER_DIRS: [&str; 4] = ["/lib/", "/snap/", "/usr/lib/", "/usr/libexec/"];
 
-/// Returns the programs that were started before `cutoff`. `record` needs the main processes of its services.
-/// `returned` has the names of the programs that have come back in earlier cycles.
+/// These start only programs that are meant to last.
+const MANAGERS: [&str; 2] = ["supervisor.service", "pm2-*.service"];
+
+/// Returns the programs that were started before `cutoff`, and those that a manager has started, at its own start,
+/// before `managed_cutoff`. `record` needs the main processes of its services. `returned` has the names of the
+/// programs that have come back in earlier cycles.
 #[must_use]
 pub fn find_programs(
     processes: &[Process],
     record: &WorkloadRecord,
     returned: &BTreeSet<String>,
-    cutoff: Timestamp,
+    (cutoff, managed_cutoff): (Timestamp, Timestamp),
 ) -> Vec<Program> {
     let by_pid: BTreeMap<u32, &Process> =
         processes.iter().map(|process| (process.pid, process)).collect();
     let mut groups: BTreeMap<u32, Vec<&Process>> = BTreeMap::new();
     let passing = find_passing_processes(processes, &by_pid, record.taken);
+    let managers = MANAGERS.map(str::to_owned);
+    let is_managed = |process: &Process| {
+        process.unit.as_ref().is_some_and(|unit| matches_any_glob(&managers, unit))
+            && matches!(find_home(process, record, &by_pid), Some((_, Comeback::Required)))
+    };
     let is_lasting = |process: &&Process| {
-        process.started <= cutoff
+        (process.started <= cutoff || (process.started <= managed_cutoff && is_managed(process)))
             && !passing.contains(&process.pid)
             && !process.executable.is_empty()
     };
@@ -275,8 +284,8 @@ mod tests {
         let mut record = record_taken_at(9000, &[running_service(service)], &[]);
         record.units[0].main_pid = (!processes[1].is_fork).then_some(processes[1].pid);
         let returned = returned.iter().map(|name| (*name).to_owned()).collect();
-        let found =
-            find_programs(&processes, &record, &returned, timestamp_at_second(8000).unwrap());
+        let cutoff = timestamp_at_second(8000).unwrap();
+        let found = find_programs(&processes, &record, &returned, (cutoff, cutoff));
         found.iter().map(|program| format!("{} {:?}", program.path, program.comeback)).collect()
     }
 

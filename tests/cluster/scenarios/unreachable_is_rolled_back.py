@@ -16,6 +16,8 @@ SITE_PORT, API_PORT = 8088, 8090
 # The listener starts and passes `sshd -t`. Only the process for a connection fails.
 DROPS_CONNECTIONS = 'case " $* " in *" -R "*) exit 255 ;; esac'
 SUPERVISED = "[program:night-import]\ncommand=/usr/bin/sleep infinity\nautostart=false\nstartsecs=0\n"
+QUEUE = "lab-queue"
+QUEUE_WORKER = "#!/bin/sh\nsleep 2\n[ ! -e /run/queue-is-broken ] || exit 1\nwhile sleep 1; do :; done\n"
 CERTIFICATE = "/etc/ssl/shop.pem"
 ENABLE_TLS = f"""
 openssl req -x509 -newkey ed25519 -nodes -subj /CN=shop -keyout /etc/ssl/shop.key -out {CERTIFICATE}
@@ -41,11 +43,13 @@ def scenario(lab: Lab) -> None:
     make_loop(lab, "1.0", f"systemctl daemon-reload\nsystemctl stop {LOOP}")
     lab.repo.package(APP, "1.0", Kind.SERVICE)
     lab.repo.package(KERNEL, "1.0", Kind.REBOOT)
-    server.boot([SITE, API, WORKER, LOOP, APP, KERNEL])
+    lab.repo.custom(QUEUE, "1.0", postinst="rm -f /run/queue-is-broken; systemctl restart supervisor")
+    server.boot([SITE, API, WORKER, LOOP, APP, KERNEL, QUEUE])
     server.run(
         workloads_lists_the_baseline,
         workloads_names_a_supervised_program,
         doctor_names_an_sshd_that_refuses_the_check,
+        young_worker_that_keeps_crashing_is_rolled_back,
         lost_port_is_rolled_back,
         ignored_port_may_close,
         port_holder_is_named,
@@ -84,6 +88,20 @@ def doctor_names_an_sshd_that_refuses_the_check(server: SshServer) -> None:
         assert warning not in node.rebootctl("doctor", check=False).stdout and "ssh 22" in server.facts()
     finally:
         node.script("rm -f /etc/hosts.deny /etc/hosts.allow")
+
+
+def young_worker_that_keeps_crashing_is_rolled_back(server: SshServer) -> None:
+    node, config, verify = server.node, "/etc/supervisor/conf.d/queue.conf", quick(15, settle=2)
+    node.write("/usr/local/bin/queue", QUEUE_WORKER, 0o755)
+    node.write(config, "[program:queue]\ncommand=/usr/local/bin/queue\nautorestart=true\nstopasgroup=true\n")
+    server.configure(verify)
+    node.script("systemctl restart supervisor")
+    try:
+        until("the baseline has the worker", lambda: "program root /usr/local/bin/queue" in server.facts(), 10, 1)
+        server.lab.repo.custom(QUEUE, "2.0", postinst="touch /run/queue-is-broken; systemctl restart supervisor")
+        assert "program root /usr/local/bin/queue" in (reason := server.update("rolled-back", verify)), reason
+    finally:
+        node.script(f"rm {config}; systemctl restart supervisor")
 
 
 def lost_port_is_rolled_back(server: SshServer) -> None:

@@ -247,7 +247,11 @@ impl BaselineComparison<'_> {
         let BaselineMeasurements { processes, has_rebooted, .. } = self.now;
         let known: Vec<&Program> =
             self.record.baseline.iter().filter_map(BaselineFact::program).collect();
-        if program.runs_in(processes) || program.has_successor(processes, &known) {
+        let is_new =
+            self.now.is_new_after.is_some_and(|time| program.is_newer_than(time, processes));
+        if is_new && program.comeback == Comeback::Required {
+            BaselineFactStatus::Violated(format!("{} has only just started", program.name()))
+        } else if program.runs_in(processes) || program.has_successor(processes, &known) {
             BaselineFactStatus::Holds
         } else if program.service.as_ref().is_some_and(|service| !self.running.contains(service))
             || (!has_rebooted && program.may_have_finished(processes, self.record.taken))

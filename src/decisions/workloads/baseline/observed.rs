@@ -8,6 +8,7 @@ use std::{
     ops::RangeInclusive,
 };
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::guest::{Guest, GuestManager};
@@ -233,6 +234,8 @@ pub struct BaselineMeasurements {
     /// The status of `GET /`, or why there was no answer.
     pub sites: BTreeMap<Site, Result<u16, String>>,
     pub processes: Vec<Process>,
+    /// A process that has started after this may be only the latest of a restart loop.
+    pub is_new_after: Option<Timestamp>,
     pub running_guests: Vec<Guest>,
     /// The recorded guests that have no definition.
     pub undefined_guests: Vec<Guest>,

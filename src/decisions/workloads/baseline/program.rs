@@ -48,6 +48,12 @@ impl Program {
             .any(|process| process.user == self.user && process.program_path() == self.path)
     }
 
+    /// Returns whether it runs, but only in processes that have started after `time`.
+    pub(crate) fn is_newer_than(&self, time: Timestamp, processes: &[Process]) -> bool {
+        let own = processes.iter().filter(|process| self.runs_in(std::slice::from_ref(process)));
+        own.map(|process| process.started).min().is_some_and(|started| started > time)
+    }
+
     /// Returns whether a program runs that is not `known`, and whose path differs only in its digits, such as a version.
     pub(crate) fn has_successor(&self, processes: &[Process], known: &[&Self]) -> bool {
         let letters = |path: &str| path.replace(|letter: char| letter.is_ascii_digit(), "");

@@ -341,6 +341,7 @@ async fn measure_baseline_facts(
     if facts.iter().any(|fact| fact.program().is_some() || fact.guest().is_some()) {
         now.processes =
             list_processes().map_err(|error| format!("cannot list the processes: {error}"))?;
+        now.is_new_after = Some(programs::start_of_lasting_run(context));
         let recorded = facts.iter().filter_map(|fact| fact.guest()).collect();
         guests::measure(context, record, recorded, &mut now).await;
     }

@@ -1,6 +1,6 @@
 //! Finds the programs without a unit and the jobs of cron, and stores what earlier looks have shown of them.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
@@ -25,6 +25,8 @@ use crate::{context::ExecutorContext, error::WorkloadError};
 
 const SCHEMA: u32 = 1;
 const MAX_RETURNED: usize = 1000;
+/// Longer than the time between two health checks, so that each restart shows in one of them.
+const LASTING_RUN: Duration = Duration::from_secs(10);
 /// Any user may have a crontab, and must not keep security fixes off the machine with it.
 const MAX_DELAY_BY_USERS: SignedDuration = SignedDuration::from_hours(72);
 
@@ -57,6 +59,12 @@ fn with_memory<T>(context: &ExecutorContext, work: impl FnOnce(&mut ProgramMemor
     result
 }
 
+/// Returns when a process must have started, at the latest, to be more than a part of a restart loop.
+pub(crate) fn start_of_lasting_run(context: &ExecutorContext) -> Timestamp {
+    let run = LASTING_RUN.min(context.current_verify_settings().settle.saturating_mul(2));
+    clock::wall_clock_now().checked_sub(run).unwrap_or_default()
+}
+
 /// Returns the programs of logins, and of the services in `record`, which must have their main processes.
 pub(crate) fn find_among(
     context: &ExecutorContext,
@@ -66,8 +74,9 @@ pub(crate) fn find_among(
     let settings = context.current_verify_settings();
 
     let cutoff = clock::wall_clock_now().checked_sub(settings.timeout).unwrap_or_default();
+    let cutoffs = (cutoff, start_of_lasting_run(context));
     let mut found =
-        with_memory(context, |memory| find_programs(processes, record, &memory.returned, cutoff));
+        with_memory(context, |memory| find_programs(processes, record, &memory.returned, cutoffs));
     found.retain(|program| !matches_any_glob(&settings.ignore, &program.name()));
     // Supervisor's configuration says more than the time of a start.
     let is_supervised =
