@@ -37,15 +37,17 @@ impl<'a> Catalog<'a> {
         self.releases.get(release).into_iter().flat_map(BTreeMap::values).flatten()
     }
 
-    /// Returns the sources that `release` has in another version than `base`. Without one, they are those that it
-    /// would upgrade on any of `followers`.
+    /// Returns the sources that `release` has in a newer version than `base`. What that lacks is compared with the
+    /// machines of `followers`.
     pub(crate) fn changed_sources(
         &self,
         release: &Version,
         base: Option<&Version>,
         followers: &[Follower<'_>],
     ) -> BTreeSet<NamedVersion> {
-        let installed = installed_packages(if base.is_none() { followers } else { &[] });
+        let is_behind = |one: &&Follower<'_>| one.release.as_ref() < Some(release);
+        let behind = Vec::from_iter(followers.iter().filter(is_behind).cloned());
+        let (installed, untouched) = (installed_packages(followers), installed_packages(&behind));
         let mut changed = BTreeSet::new();
         for (system, set) in self.releases.get(release).into_iter().flatten() {
             let old = base.and_then(|base| self.releases.get(base)?.get(system));
@@ -55,12 +57,17 @@ impl<'a> Catalog<'a> {
                 .map(|entry| ((entry.name, entry.arch), entry.version))
                 .collect();
             let differs = |entry: &&IndexEntry<'_>| {
+                // A version that has come back is the one that the machines have always had.
+                let is_older = |old| compare_deb_versions(entry.version, old).is_gt();
+                if let Some(old) = old.get(&(entry.name, entry.arch)) {
+                    return is_older(old);
+                }
                 let key = package_key(entry.name, entry.arch, &system.arch);
                 let lowest = installed.get(system).and_then(|all| *all.get(&key)?);
-                // A version that has come back is the one that the machines have always had.
-                let mut before =
-                    old.get(&(entry.name, entry.arch)).copied().into_iter().chain(lowest);
-                before.any(|old| compare_deb_versions(entry.version, old).is_gt())
+                // If only machines with the release have the package, it may have come with that.
+                let is_unknown = !old.is_empty()
+                    && untouched.get(system).is_none_or(|all| !all.contains_key(&key));
+                is_unknown || lowest.is_some_and(is_older)
             };
             changed.extend(set.iter().filter(differs).map(IndexEntry::source));
         }

@@ -468,6 +468,24 @@ fn a_lift_counts_even_if_the_timer_has_not_seen_its_entry() {
 }
 
 #[test]
+fn a_recalled_version_stays_out_although_no_earlier_release_has_its_package() {
+    for machines in [&[0][..], &[0, 1, 2], &[2]] {
+        let mut world = World::new();
+        for &machine in machines {
+            world.machines[machine].installed.insert("z".to_owned(), "1".to_owned());
+        }
+        world.offer("z=2");
+        world.pass(1);
+        let bad = Version::new(2027, 1, 1);
+        world.listings[0].recall_release(&bad, "slow", None, world.now).unwrap();
+        world.offer("a=2");
+        world.pass(200);
+        assert_eq!(world.updated(2), "a=2", "{machines:?}");
+        world.assert_says("problem: left out: z 2: 2027.1.1 was recalled");
+    }
+}
+
+#[test]
 fn versions_that_a_person_has_taken_back_do_not_return_until_the_bad_one_is_named() {
     let (good, bad) = (Version::new(2027, 1, 0), Version::new(2027, 1, 1));
     for is_recall in [true, false] {
