@@ -96,6 +96,7 @@ def scenario(lab: Lab) -> None:
         Server(lab).run(
             application_that_never_starts_is_an_outage,
             quarantined_version_from_the_provisioning_is_reported,
+            quarantine_adds_a_missing_epoch,
             restart_loop_stays_an_outage,
             perl_module_reaches_its_service,
             perl_module_reaches_an_own_application,
@@ -153,6 +154,13 @@ def quarantined_version_from_the_provisioning_is_reported(server: Server) -> Non
     node.rebootctl("quarantine", "add", "lab-kernel=1.0", "--reason", "breaks the shop")
     node.look()
     assert "apt-cache policy lab-kernel" in status_text(node), status_text(node)
+
+
+def quarantine_adds_a_missing_epoch(server: Server) -> None:
+    """The first is a source, and the second a package."""
+    server.node.rebootctl("quarantine", "add", "dovecot=9-1", "samba-common=9-1", "postfix=9-1", "openssh=1:9-1", "--reason", "a rumour")
+    barred = {(one["name"], one["version"]) for entry in server.quarantine() for one in entry["versions"]}
+    assert barred == {("dovecot", "1:9-1"), ("samba-common", "2:9-1"), ("postfix", "9-1"), ("openssh", "1:9-1")}, barred
 
 
 def perl_module_reaches_its_service(server: Server) -> None:

@@ -12,7 +12,7 @@ use lockkeeper_core::{
     quarantine::{Lift, Quarantine, QuarantineChange, QuarantineEntry},
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_host::clock;
+use lockkeeper_host::{clock, command::HostCommand};
 
 use super::{
     admin_store::hub_as_administrator,
@@ -71,11 +71,12 @@ async fn add_named(
         versions.push(match (offered, version) {
             (Some(offered), _) => offered,
             (None, Some(version)) => {
+                let completed = NamedVersion::new(name, &with_epoch(name, version).await);
                 eprintln!(
-                    "note: {} is not pending on this machine, so it is taken as typed",
-                    sanitize_to_one_line(typed)
+                    "note: {} is not pending on this machine, so check its spelling",
+                    sanitize_to_one_line(&completed.to_string())
                 );
-                NamedVersion::new(name, version)
+                completed
             }
             (None, None) => {
                 return Err(CliError::Failed(format!(
@@ -90,6 +91,26 @@ async fn add_named(
     }
     let (plan, changes) = status.map_or_default(|status| (status.staged, status.container_updates));
     add(connection, versions, (plan.as_ref(), &changes), reason).await
+}
+
+/// Adds the epoch that this machine knows of the package or source `name`, if `version` lacks it. File names and bug
+/// reports leave it out, and the entry would then bar nothing.
+async fn with_epoch(name: &str, version: &str) -> String {
+    let installed = HostCommand::new("dpkg-query").args([
+        "--show",
+        "--showformat=${Package} ${Version}\\n${source:Package} ${source:Version}\\n",
+    ]);
+    let installed = installed.output().await.unwrap_or_default();
+    let offered = HostCommand::new("apt-cache").args(["madison", "--", name]);
+    let offered = offered.output().await.unwrap_or_default();
+    let mut known = offered.lines().chain(installed.lines()).filter_map(|line| {
+        let mut words = line.split_whitespace().filter(|word| *word != "|");
+        words.next().filter(|first| *first == name).and(words.next())
+    });
+    match known.next().and_then(|known| known.split_once(':')) {
+        Some((epoch, _)) if !version.contains(':') => format!("{epoch}:{version}"),
+        _ => version.to_owned(),
+    }
 }
 
 /// Returns the staged or kept-back update of the package, source, image or snap `name`.
