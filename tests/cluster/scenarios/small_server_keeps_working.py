@@ -352,6 +352,12 @@ def restart_loop_stays_an_outage(server: Server) -> None:
         server.add_kernel("touch /run/typo; systemctl restart loop", needs_reboot=False)
         server.update("rolled-back")
         assert not server.is_healthy(), status_text(node)
+        version = server.next_version()
+        server.lab.repo.custom("lab-kernel", version)
+        server.lab.repo.security_fixes = {f"lab-kernel_{version}_all.deb"}
+        node.script("apt-mark hold lab-kernel")
+        server.offer()
+        assert "Security updates kept back" in status_text(node) and "loop.service" in server.login_line(), server.login_line()
         node.write(hook, "#!/bin/sh\nrebootctl healthy; echo $? > /run/healthy\n", 0o755)
         last = node.state()["last"]
         node.rebootctl("rehearse", "--now", check=False)
@@ -359,6 +365,8 @@ def restart_loop_stays_an_outage(server: Server) -> None:
         assert node.script("cat /run/healthy") == "1\n"
         until("the cycle ends", lambda: node.state()["last"] != last, 90, 0.5, node.explain)
     finally:
+        server.lab.repo.security_fixes = set()
+        node.script("apt-mark unhold lab-kernel")
         node.script(f"rm -f /run/typo {hook}; systemctl stop loop; rm /etc/systemd/system/loop.service; systemctl daemon-reload")
 
 

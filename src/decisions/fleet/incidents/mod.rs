@@ -73,8 +73,9 @@ pub fn find_incidents(
     }
     incidents.sort_by_cached_key(|incident| {
         let (severity, needs_person) = (incident.severity(), incident.step.needs_person());
+        let is_outage = incident.tells(VerdictCode::OutOfService.code());
         (
-            Reverse((severity == Severity::Critical, needs_person, severity)),
+            Reverse((severity == Severity::Critical, needs_person, is_outage, severity)),
             incident.lead().map(|lead| lead.kind),
         )
     });
