@@ -26,6 +26,8 @@ use tokio::{
     time::timeout,
 };
 
+use crate::directory;
+
 pub const INSPECT_NETWORK_SUBCOMMAND: &str = "inspect-network";
 /// The subcommand that runs in a test container.
 pub const CONTAINER_CONNECT_TEST_SUBCOMMAND: &str = "connect";
@@ -108,7 +110,8 @@ async fn run_network_probes(mut state: NetworkState, probes: &NetworkProbeTarget
         .zones
         .iter()
         .map(async |zone| (zone.clone(), probe_zone(zone, &state.listeners).await));
-    let (ssh, mail, names, zones, lock, witnesses) = tokio::join!(
+    let (directory, ssh, mail, names, zones, lock, witnesses) = tokio::join!(
+        directory::probe(probes),
         probe_ssh_ports(&state.listeners, probes),
         probe_mail_ports(&state.listeners, probes),
         join_all(names),
@@ -117,7 +120,7 @@ async fn run_network_probes(mut state: NetworkState, probes: &NetworkProbeTarget
         probe_remote(witnesses)
     );
     let (names, zones) = (names.into_iter().collect(), zones.into_iter().collect());
-    NetworkState { ssh, mail, names, zones, lock, witnesses, ..state }
+    NetworkState { ssh, mail, names, zones, directory, lock, witnesses, ..state }
 }
 
 /// Returns the unit of a local name server that answers for `zone` with authority. One that forwards the query

@@ -124,6 +124,7 @@ OUTDATED = {
     "guests": ("trixie", GUESTS),
     "firewalls": ("bookworm", f"{MINIMAL} busybox-static firewalld iptables-persistent nftables"),
     "daemons-12": ("bookworm", DAEMONS),
+    "ldap": ("bookworm", f"{MINIMAL} libnss-sss slapd ssl-cert sssd-ldap"),
     "exim": ("bookworm", f"{MINIMAL} dnsmasq exim4-daemon-light opendkim openssl"),
     "daemons-13": ("trixie", DAEMONS),
     "databases": ("bookworm", f"{MINIMAL} less mariadb-server redis-server"),

@@ -42,6 +42,10 @@ pub fn network_probes_for_facts(facts: &[&BaselineFact]) -> NetworkProbeTargets 
             BaselineFact::Ssh { port, .. } => probes.ssh_ports.extend([port]),
             BaselineFact::Mail { port, .. } => probes.mail_ports.extend([port]),
             BaselineFact::Zone { name, .. } => probes.zones.push(name.clone()),
+            BaselineFact::Directory { server, domains, .. } => {
+                probes.directory_domains.clone_from(domains);
+                probes.directory_server = Some(*server);
+            }
             BaselineFact::Dns { name, servers, host } => {
                 probes.witnesses.extend(host);
                 probes.names.push(name.clone());
@@ -77,6 +81,7 @@ impl BaselineComparison<'_> {
             | BaselineFact::Http { owner, .. }
             | BaselineFact::Mail { owner, .. }
             | BaselineFact::Zone { owner, .. }
+            | BaselineFact::Directory { owner, .. }
                 if !self.running.contains(owner) =>
             {
                 BaselineFactStatus::Undecided
@@ -123,6 +128,12 @@ impl BaselineComparison<'_> {
             BaselineFact::Mail { port, owner } => {
                 fact_status_from_probe(network.mail.get(port), |error| {
                     format!("{owner} no longer greets on port {port}: {error}")
+                })
+            }
+            // An outage of the server says nothing about the update.
+            BaselineFact::Directory { server, owner, .. } => {
+                fact_status_from_condition(!network.directory.is_cut_off, || {
+                    format!("{owner} no longer connects to {server}, although that answers")
                 })
             }
             BaselineFact::Zone { name, owner } => match network.zones.get(name) {
@@ -362,6 +373,7 @@ impl BaselineComparison<'_> {
             // The machine's own name server may forward to one that is down for a while.
             BaselineFact::Dns { host: Some(_), .. }
             | BaselineFact::Zone { .. }
+            | BaselineFact::Directory { .. }
             | BaselineFact::Http { .. }
             | BaselineFact::Program(_)
             | BaselineFact::Guest(_)

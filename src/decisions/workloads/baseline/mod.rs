@@ -65,6 +65,12 @@ pub enum BaselineFact {
         port: u16,
         owner: String,
     },
+    /// sssd, which is the unit `owner`, connected to this LDAP server for a lookup in its `domains`.
+    Directory {
+        server: SocketAddr,
+        domains: Vec<String>,
+        owner: String,
+    },
     /// The name server of the unit `owner` answered for this zone with authority.
     Zone {
         name: String,
@@ -136,6 +142,7 @@ pub enum BaselineFact {
 impl BaselineFact {
     /// The name of [`Self::Connectivity`].
     pub const CONNECTIVITY_NAME: &str = "network access";
+    pub const DIRECTORY_NAME: &str = "ldap server";
 
     #[must_use]
     pub fn firewall_name(table: &str) -> String {
@@ -153,6 +160,7 @@ impl BaselineFact {
             Self::Ssh { port, .. } => format!("ssh {port}"),
             Self::Mail { port, .. } => format!("mail {port}"),
             Self::Zone { name, .. } => format!("zone {name}"),
+            Self::Directory { .. } => Self::DIRECTORY_NAME.to_owned(),
             Self::LoginModules { .. } => "login modules".to_owned(),
             Self::Files { owner, .. } => format!("files {owner}"),
             Self::DefaultRoute { family } => format!("route {}", family.to_string().to_lowercase()),
@@ -189,6 +197,7 @@ impl BaselineFact {
             | Self::Http { owner, .. }
             | Self::Mail { owner, .. }
             | Self::Zone { owner, .. }
+            | Self::Directory { owner, .. }
             | Self::Files { owner, .. }
             | Self::Ssh { owner, .. } => Some(owner),
             Self::ConfigTest { unit } => Some(unit),
@@ -250,6 +259,7 @@ impl fmt::Display for BaselineFact {
             Self::Http { owner, status, .. } => write!(f, "{owner} answers `GET /` with {status}"),
             Self::Ssh { owner, .. } => write!(f, "{owner} sends its banner"),
             Self::Mail { owner, .. } => write!(f, "{owner} greets its clients"),
+            Self::Directory { owner, .. } => write!(f, "{owner} is connected to one"),
             Self::Zone { owner, .. } => write!(f, "{owner} answers for it"),
             Self::LoginModules { .. } => f.write_str("those of PAM and NSS can be loaded"),
             Self::Files { .. } => f.write_str("its programs and plugins can be loaded"),

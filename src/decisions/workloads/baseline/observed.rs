@@ -18,6 +18,7 @@ use crate::{container::ContainerEngine, process::Process};
 /// The units that are SSH servers. Only their ports get a banner probe.
 pub const SSH_UNITS: [&str; 5] =
     ["ssh.service", "sshd.service", "ssh.socket", "sshd.socket", "dropbear.service"];
+pub const SSSD_UNIT: &str = "sssd.service";
 /// The ports of SMTP, POP3 and IMAP.
 pub const MAIL_PORTS: [u16; 7] = [25, 110, 143, 465, 587, 993, 995];
 /// Those of them on which the client begins, with TLS.
@@ -151,6 +152,19 @@ pub struct NetworkProbeTargets {
     pub name_servers: Vec<IpAddr>,
     /// The zones to ask the machine's own name servers for.
     pub zones: Vec<String>,
+    /// The domains to ask sssd about.
+    pub directory_domains: Vec<String>,
+    /// The LDAP server to which sssd was connected.
+    pub directory_server: Option<SocketAddr>,
+}
+
+/// What sssd's connections show after a lookup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryState {
+    /// One of the LDAP servers to which it is connected.
+    pub server: Option<SocketAddr>,
+    /// It has no connection, although the probed server accepts one.
+    pub is_cut_off: bool,
 }
 
 /// The state of the machine's network, and the results of [`NetworkProbeTargets`].
@@ -169,6 +183,7 @@ pub struct NetworkState {
     pub names: BTreeMap<String, HostLookupResult>,
     /// For each probed zone, the unit that has answered with authority.
     pub zones: BTreeMap<String, Option<String>>,
+    pub directory: DirectoryState,
     pub lock: BTreeMap<SocketAddr, TcpReachability>,
     pub witnesses: BTreeMap<SocketAddr, TcpReachability>,
 }

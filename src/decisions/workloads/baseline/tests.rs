@@ -6,8 +6,8 @@ use super::{
     BaselineFact,
     judge::{BaselineComparison, BaselineFactStatus},
     observed::{
-        BaselineMeasurements, DefaultRoute, HostLookupResult, InterfaceAddress, IpFamily,
-        ListeningSocket, NetworkState, Port, Site, TcpReachability, TestContainerOutcome,
+        BaselineMeasurements, DefaultRoute, DirectoryState, HostLookupResult, InterfaceAddress,
+        IpFamily, ListeningSocket, NetworkState, Port, Site, TcpReachability, TestContainerOutcome,
         TransportProtocol,
     },
     select::{PortAndAddressSettings, select_baseline_facts},
@@ -71,6 +71,7 @@ fn sample_server_measurements() -> BaselineMeasurements {
         ssh: [(22, Ok(()))].into(),
         mail: [].into(),
         zones: [].into(),
+        directory: DirectoryState::default(),
         names: [("deb.example.com".to_owned(), lookup)].into(),
         lock: [(sample_lock_store_address(), TcpReachability::Answered)].into(),
         witnesses: [(sample_gateway_address(), TcpReachability::Answered)].into(),

@@ -21,7 +21,7 @@ use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
         judge::{BaselineComparison, BaselineFactStatus, network_probes_for_facts},
-        observed::BaselineMeasurements,
+        observed::{BaselineMeasurements, SSSD_UNIT},
         select::{is_renumbered, select_baseline_facts},
     },
     record::WorkloadRecord,
@@ -97,6 +97,11 @@ pub(crate) async fn add_network_baseline_to_record(
     }
     let settings = settings::read_network_settings(context, &record, &now.network).await;
     let mut more = sockets.await.unwrap_or_default();
+    more.extend(now.network.directory.server.map(|server| BaselineFact::Directory {
+        server,
+        domains: probes.directory_domains.clone(),
+        owner: SSSD_UNIT.to_owned(),
+    }));
     let files = files.map_err(|error| {
         format!("the content of the update cannot be listed ({})", format_error_chain(&error))
     });

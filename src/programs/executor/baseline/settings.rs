@@ -10,6 +10,7 @@ use std::{
 use lockkeeper_config::settings::{Settings, Strategy};
 use lockkeeper_core::glob::matches_any_glob;
 use lockkeeper_host::config_lines::read_lines_without_comments;
+use lockkeeper_inspect::directory::{SSSD_CONFIGURATION, find_domains};
 use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
@@ -145,6 +146,10 @@ pub(super) async fn pre_update_network_probes(
     };
     probes.zones = find_zones(&read_lines_without_comments(root, &ZONE_CONFIGURATION));
     probes.zones.retain(|zone| is_wanted(&format!("zone {zone}")));
+    if is_wanted(BaselineFact::DIRECTORY_NAME) {
+        probes.directory_domains =
+            find_domains(&read_lines_without_comments(root, &SSSD_CONFIGURATION));
+    }
     if is_wanted(BaselineFact::CONNECTIVITY_NAME) {
         probes.lock = lock.iter().filter_map(endpoint).collect();
         probes.witnesses =
