@@ -96,6 +96,7 @@ def scenario(lab: Lab) -> None:
         Server(lab).run(
             application_that_never_starts_is_an_outage,
             quarantined_version_from_the_provisioning_is_reported,
+            purged_setup_is_reported,
             quarantine_adds_a_missing_epoch,
             restart_loop_stays_an_outage,
             perl_module_reaches_its_service,
@@ -115,7 +116,6 @@ def scenario(lab: Lab) -> None:
             lost_zone_is_rolled_back,
             update_that_ends_the_checks_is_named,
             reverted_update_is_reported,
-            purged_setup_is_reported,
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
             rollback_starts_an_accepted_service,
@@ -371,10 +371,9 @@ def restart_loop_stays_an_outage(server: Server) -> None:
 
 
 def purged_setup_is_reported(server: Server) -> None:
-    """As Puppet does with `purge => true`."""
+    """As Puppet does with `purge => true`. The machine has had no update yet."""
     node = server.node
-    server.add_kernel(needs_reboot=False)
-    server.update()
+    node.look()
     node.script("mv /etc/lockkeeper/conf.d/10-init.toml /root; systemctl restart lockkeeperd")
     try:
         node.look()

@@ -1,5 +1,7 @@
 //! Says with each check what would go wrong at the next update.
 
+use std::fs;
+
 use lockkeeper_config::{ValueOrigin, load_config};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
@@ -14,9 +16,7 @@ use lockkeeper_workloads::{
     suspect_packages::FileRole,
 };
 
-use super::{
-    attribution::find_files_and_owners, record::add_processes, service_memory::load_memory,
-};
+use super::{attribution::find_files_and_owners, record::add_processes};
 use crate::{
     changes::{store::ConfirmedChange, watched},
     context::ExecutorContext,
@@ -38,9 +38,7 @@ pub(crate) async fn find_forewarnings(
     units.retain(|name, _| !matches_any_glob(&context.ignore, name));
     let mut verdicts: Vec<Verdict> = endless_start_verdicts(&units, now).collect();
     verdicts.extend(find_killed_services(context).await);
-    if load_memory(context).verified.is_some() {
-        verdicts.extend(find_lost_strategy(context));
-    }
+    verdicts.extend(find_lost_strategy(context));
     let Some(plan) = plan else { return Ok(verdicts) };
     let mut record = WorkloadRecord::new(String::new(), now, &units, &[]);
     add_processes(context, &mut record, &units);
@@ -60,13 +58,17 @@ pub(crate) async fn find_forewarnings(
     Ok(verdicts)
 }
 
-/// For a machine that has had updates. Configuration management may purge the file that `init` or `join` has written.
+/// Configuration management may purge the file that `init` or `join` has written.
 fn find_lost_strategy(context: &ExecutorContext) -> Option<Verdict> {
     let config = load_config(&context.config_root).ok()?;
     let text = "no file in /etc/lockkeeper sets a strategy any more, so nothing is installed: run \
                 `rebootctl init` or `join` again, or set strategy = \"off\"";
-    (config.origin_of_key("strategy") == Some(&ValueOrigin::BuiltIn))
-        .then(|| Verdict::new(VerdictCode::UpdateWaits, text))
+    let marker = context.record_file.with_file_name("strategy-was-set");
+    let is_set = config.origin_of_key("strategy") != Some(&ValueOrigin::BuiltIn);
+    if is_set && !marker.exists() {
+        fs::write(&marker, "").ok()?;
+    }
+    (!is_set && marker.exists()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
 }
 
 /// A queue worker that systemd kills loses its task, and will do so again.
