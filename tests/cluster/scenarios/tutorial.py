@@ -39,6 +39,7 @@ def scenario(lab: Lab) -> None:
     assert second.run("rebootctl", "apply", "--wait", check=False, timeout=TIMEOUT).returncode == ROLLED_BACK
     third.rebootctl("check")
     reader.follow("docs/failed-update.md", "The usual case")
+    reader.follow("README.md", "")
 
     lab.repo.replace_all([*nginx, *(deb.file for deb in fixed.values())])
     lab.repo.publish()
