@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{clock, command::HostCommand};
 use lockkeeper_workloads::baseline::observed::{DirectoryState, NetworkProbeTargets, SSSD_UNIT};
 use tokio::{net::TcpStream, time::timeout};
@@ -20,9 +21,9 @@ pub fn find_domains(lines: &[String]) -> Vec<String> {
     lines.iter().filter_map(domain).collect()
 }
 
-pub(crate) async fn probe(probes: &NetworkProbeTargets) -> DirectoryState {
+pub(crate) async fn probe(probes: &NetworkProbeTargets) -> Result<DirectoryState, String> {
     if probes.directory_domains.is_empty() {
-        return DirectoryState::default();
+        return Ok(DirectoryState::default());
     }
     // No cache has this name, so sssd has to ask. It then keeps its connection for some minutes.
     let unknown = format!("lockkeeper-{}", clock::wall_clock_now().as_millisecond());
@@ -39,15 +40,14 @@ pub(crate) async fn probe(probes: &NetworkProbeTargets) -> DirectoryState {
         "--info",
         "--oneline",
     ]);
-    let Ok(sockets) = ss.args(["state", "established", TO_LDAP]).output().await else {
-        return DirectoryState::default();
-    };
+    let sockets = ss.args(["state", "established", TO_LDAP]).output().await;
+    let sockets = sockets.map_err(|error| format_error_chain(&error))?;
     let connected: BTreeSet<SocketAddr> = sockets.lines().filter_map(peer_of_sssd).collect();
     let mut is_cut_off = false;
     if let Some(server) = probes.directory_server.filter(|_| connected.is_empty()) {
         is_cut_off = matches!(timeout(TIMEOUT, TcpStream::connect(server)).await, Ok(Ok(_)));
     }
-    DirectoryState { server: connected.first().copied(), is_cut_off }
+    Ok(DirectoryState { server: connected.first().copied(), is_cut_off })
 }
 
 /// Parses a line such as `0 0 192.0.2.5:41000 192.0.2.9:636 cgroup:/system.slice/sssd.service bytes_received:2058`.

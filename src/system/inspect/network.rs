@@ -57,7 +57,7 @@ const AUTHORITATIVE: u8 = 4;
 pub async fn main() -> io::Result<()> {
     let probes: NetworkProbeTargets = serde_json::from_reader(io::stdin().lock())?;
     let state = match iproute::read_network().await {
-        Ok(state) => Ok(run_network_probes(state, &probes).await),
+        Ok(state) => run_network_probes(state, &probes).await,
         Err(why) => Err(why),
     };
     writeln!(io::stdout(), "{}", serde_json::to_string(&state)?)
@@ -68,7 +68,10 @@ pub async fn is_address_answering_tcp(address: SocketAddr) -> bool {
     probe_tcp_reachability(address, CONNECT_TIMEOUT).await == TcpReachability::Answered
 }
 
-async fn run_network_probes(mut state: NetworkState, probes: &NetworkProbeTargets) -> NetworkState {
+async fn run_network_probes(
+    mut state: NetworkState,
+    probes: &NetworkProbeTargets,
+) -> Result<NetworkState, String> {
     // The response has a size limit, which no local user may be able to exceed.
     state.listeners.retain(|ListeningSocket { port, unit, .. }| {
         !unit.starts_with("user@")
@@ -120,7 +123,7 @@ async fn run_network_probes(mut state: NetworkState, probes: &NetworkProbeTarget
         probe_remote(witnesses)
     );
     let (names, zones) = (names.into_iter().collect(), zones.into_iter().collect());
-    NetworkState { ssh, mail, names, zones, directory, lock, witnesses, ..state }
+    Ok(NetworkState { ssh, mail, names, zones, directory: directory?, lock, witnesses, ..state })
 }
 
 /// Returns the unit of a local name server that answers for `zone` with authority. One that forwards the query

@@ -23,6 +23,7 @@ ldap_search_base = dc=corp
 ldap_tls_reqcert = never
 use_fully_qualified_names = true
 """
+BROKEN_SS = '#!/bin/sh\ncase "$*" in *established*) exit 1; esac\nexec /usr/bin/ss.real "$@"\n'
 
 
 def scenario(lab: Lab) -> None:
@@ -42,6 +43,12 @@ def scenario(lab: Lab) -> None:
     server = SingleServer(lab, node)
     server.init()
     assert "ldap server" in server.facts(), server.facts()
+
+    lab.say("connections that cannot be listed are not taken for working ones")
+    node.script("mv /usr/bin/ss /usr/bin/ss.real")
+    node.write("/usr/bin/ss", BROKEN_SS, 0o755)
+    assert "so it is not checked after an update" in (said := node.rebootctl("workloads").stdout), said
+    node.script("mv /usr/bin/ss.real /usr/bin/ss")
 
     [library] = packages.raised([packages.installed["libldap-2.5-0"]], 1).values()
     with rebuilt(library, lab.dir) as tree:

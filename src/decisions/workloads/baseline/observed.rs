@@ -158,7 +158,7 @@ pub struct NetworkProbeTargets {
     pub directory_server: Option<SocketAddr>,
 }
 
-/// What sssd's connections show after a lookup.
+/// The state of sssd's connections after a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryState {
     /// One of the LDAP servers to which it is connected.
