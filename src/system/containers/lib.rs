@@ -25,6 +25,7 @@ use lockkeeper_host::accounts::UnixCredentials;
 use lockkeeper_systemd::{Systemd, SystemdError, jobs::UnitJobOutcome};
 use lockkeeper_workloads::record::{Container, ContainerEngine, StoppedContainer, SystemdUnit};
 
+pub mod address_conflict;
 mod addresses;
 mod client;
 pub mod compose;

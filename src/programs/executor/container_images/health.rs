@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{health::HealthReport, packages::version::NamedVersion, reason::Reason};
 use lockkeeper_host::{clock, error_quote};
+use lockkeeper_inspect::container_ports::judge_ports;
 use lockkeeper_workloads::{
     container::{Container, ContainerEngine},
     container_images::{
@@ -15,10 +16,7 @@ use lockkeeper_workloads::{
     stop_reason::WorkloadEventKind,
 };
 
-use super::{
-    journal::{edit_image_journal, read_image_journal},
-    ports::judge_ports,
-};
+use super::journal::{edit_image_journal, read_image_journal};
 use crate::{
     changes::{
         store::ConfirmedChange,

@@ -4,7 +4,6 @@
 pub(crate) mod clean_up;
 pub(crate) mod health;
 pub(crate) mod journal;
-mod ports;
 mod prepare;
 pub mod projects;
 pub(crate) mod pull;

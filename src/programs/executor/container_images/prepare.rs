@@ -7,6 +7,7 @@ use lockkeeper_core::{
     error::format_error_chain,
     image_name::{is_same_image_reference, short_image_id},
 };
+use lockkeeper_inspect::container_ports::open_published_ports;
 use lockkeeper_workloads::{
     container::Container,
     container_images::{
@@ -19,7 +20,6 @@ use lockkeeper_workloads::{
 
 use super::{
     journal::read_image_journal,
-    ports::open_published_ports,
     survey::{EnginePlans, Survey},
 };
 use crate::{

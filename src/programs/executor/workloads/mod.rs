@@ -1,7 +1,6 @@
 //! Records which units and containers run before an update, restores them afterwards, and verifies
 //! that the node is healthy.
 
-pub(super) mod address_conflict;
 pub(crate) mod after_rollback;
 pub mod as_user;
 pub(crate) mod attribution;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use lockkeeper_containers::ContainerError;
+use lockkeeper_containers::address_conflict::reclaim_ip_and_start_container;
 use lockkeeper_core::{error::format_error_chain, text::counted_with_verb};
 use lockkeeper_host::clock;
 use lockkeeper_workloads::{
@@ -17,7 +18,7 @@ use lockkeeper_workloads::{
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
-use super::{address_conflict::reclaim_ip_and_start_container, snapshot::WorkloadSnapshot};
+use super::snapshot::WorkloadSnapshot;
 use crate::context::ExecutorContext;
 
 /// How many containers are started at once. An engine that starts containers by itself starts all

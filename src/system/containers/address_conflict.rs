@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use lockkeeper_containers::{ContainerError, EngineClient};
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_workloads::{
     record::{RecordedContainer, WorkloadRecord},
@@ -11,12 +10,14 @@ use lockkeeper_workloads::{
 };
 use tracing::{info, warn};
 
+use crate::{ContainerError, EngineClient};
+
 /// How long the container that holds the address may take to stop.
 const IP_HOLDER_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Retries starting `container` after stopping the container that holds its IP address. Returns
 /// `start_error` if no such container can be stopped.
-pub(crate) async fn reclaim_ip_and_start_container(
+pub async fn reclaim_ip_and_start_container(
     client: &EngineClient,
     record: &WorkloadRecord,
     container: &RecordedContainer,

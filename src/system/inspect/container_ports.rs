@@ -17,7 +17,8 @@ use lockkeeper_workloads::{
 const STATE_LISTEN: &str = "0A";
 
 /// Returns the published ports on which something in `container` listens, if that can be read.
-pub(super) fn open_published_ports(container: &Container) -> Option<Vec<u16>> {
+#[must_use]
+pub fn open_published_ports(container: &Container) -> Option<Vec<u16>> {
     let open = |name: &str| File::open(format!("/proc/{}/net/{name}", container.pid)).ok();
     let listeners = |table: File| {
         // The kernel lists the listeners before the connections.
@@ -35,7 +36,8 @@ pub(super) fn open_published_ports(container: &Container) -> Option<Vec<u16>> {
 
 /// Returns what `container` is while it has not opened a port: starting for `limit`, since it may be
 /// converting its data, and then failed.
-pub(super) fn judge_ports(
+#[must_use]
+pub fn judge_ports(
     expected: &ExpectedContainer,
     container: &Container,
     limit: Duration,
