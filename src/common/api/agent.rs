@@ -152,6 +152,11 @@ pub struct RequestProgressDoc {
     pub is_preparing: bool,
     pub can_cancel: bool,
     pub verdict: Verdict,
+    /// The cycle that is under way, whether or not it was requested.
+    #[serde(default)]
+    pub cycle: Option<RequestStatus>,
+    #[serde(default)]
+    pub last_cycle: Option<LastCycle>,
 }
 
 /// The reply to `Turn`: the progress of a `rebootctl run` request.

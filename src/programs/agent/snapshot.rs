@@ -38,6 +38,8 @@ pub struct AgentSnapshot {
     pub explanation: AgentExplanation,
     /// How far the latest request of an administrator has got.
     pub request: Option<RequestStatus>,
+    /// How far the current cycle has got.
+    cycle: Option<RequestStatus>,
     /// Whether a maintenance window is open and when the next one starts, as text.
     pub window: String,
     /// The settings that are in force.
@@ -84,6 +86,7 @@ impl AgentSnapshot {
             state: state.clone(),
             explanation,
             request: gate::request_status(state, policy),
+            cycle: gate::cycle_status(state, policy),
             window: describe_maintenance_window(state, policy, now),
             settings: Arc::clone(settings),
             node: policy.node.clone(),
@@ -151,6 +154,8 @@ impl AgentSnapshot {
                 || state.command.is_some()
                 || state.phase.job_holding_slot().is_some(),
             verdict: self.explanation.verdict.clone(),
+            cycle: self.cycle.clone(),
+            last_cycle: state.last.clone(),
         }
     }
 

@@ -102,8 +102,9 @@ pub enum CliCommand {
     /// With --wait, --timeout or --json, checks for updates first if none is staged, and exits with 0
     /// if there is nothing to do.
     Apply(ApplyArgs),
-    /// Wait for the end of the last requested update, reboot or rollback, also after a reboot. Exits
-    /// with 7 after an automatic rollback, and with 8 if the machine stays out of service.
+    /// Wait for the end of the last requested update, reboot or rollback, also after a reboot. If that
+    /// has succeeded earlier, wait for the automatic cycle that is under way. Exits with 7 after an
+    /// automatic rollback, and with 8 if the machine stays out of service.
     Wait {
         /// Exit with 9 after this time ("30m").
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]

@@ -127,7 +127,7 @@ def scenario(lab: Lab) -> None:
             stopped_rival_gives_the_port_back,
             dead_daemon_of_an_init_script_is_an_outage,
             crash_of_an_updated_init_script_is_rolled_back,
-            wait_names_a_cycle_that_nobody_has_requested,
+            wait_follows_a_cycle_that_nobody_has_requested,
             installation_keeps_the_machine_awake,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
@@ -553,14 +553,19 @@ def crash_of_an_updated_init_script_is_rolled_back(server: Server) -> None:
     assert node.processes("legacy.service") and server.quarantine(), status_text(node)
 
 
-def wait_names_a_cycle_that_nobody_has_requested(server: Server) -> None:
+def wait_follows_a_cycle_that_nobody_has_requested(server: Server) -> None:
     node = server.node
     server.add_kernel(needs_reboot=False)
     server.lab.publish()
     node.rebootctl("apply", "--wait")
-    server.add_kernel("rebootctl wait > /run/lab-wait", needs_reboot=False)
-    server.update()
-    assert "not about the cycle under way" in node.script("cat /run/lab-wait")
+    server.add_kernel("until [ -e /run/lab-fail ]; do sleep 0.5; done; exit 1", needs_reboot=False)
+    server.offer()
+    try:
+        until("the installation has begun", lambda: node.phase() == "applying", 60, 0.2, node.explain)
+        assert node.rebootctl("wait", "--timeout", "1s", check=False).returncode == 9
+    finally:
+        node.script("systemd-run --quiet --on-active=2 --timer-property=AccuracySec=1 touch /run/lab-fail")
+    assert node.rebootctl("wait", "--timeout", "2m", check=False).returncode == 7
 
 
 def installation_keeps_the_machine_awake(server: Server) -> None:

@@ -223,6 +223,20 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
     })
 }
 
+/// Returns the status of the cycle that holds a slot, whoever has begun it. That of `rebootctl run` does not
+/// count, because its command may be the one that asks.
+#[must_use]
+pub fn cycle_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
+    state.phase.job_holding_slot().filter(|job| job.run_command_caller().is_none())?;
+    Some(match &state.phase {
+        Phase::Failed { reason, halted: true, .. } if !will_roll_back(state, policy) => {
+            let (outcome, reason) = (Some(RequestOutcome::Failed), reason.clone());
+            RequestStatus { outcome, reason, ..RequestStatus::default() }
+        }
+        _ => RequestStatus::default(),
+    })
+}
+
 /// Returns the packages that wait for a restart or a reboot, or `None` if that is unknown. A fix in
 /// any other installed package is complete.
 #[must_use]

@@ -6,8 +6,10 @@ use lockkeeper_api::agent::RequestProgressDoc;
 use lockkeeper_core::{
     self,
     cycle::{
+        job::CycleOutcome,
         progress::UpdateTaskProgress,
         request::{RequestOutcome, RequestStatus},
+        state::LastCycle,
     },
     reason::Reason,
 };
@@ -35,6 +37,42 @@ pub(super) enum RequestStage {
     Requested,
     TimedOut,
     Ended(RequestOutcome),
+}
+
+/// The thing whose end a command waits for.
+enum Awaited {
+    Request,
+    /// The request, unless that has succeeded before the wait, and another cycle is under way.
+    RequestOrCycle,
+    CycleAfter(Option<LastCycle>),
+}
+
+impl Awaited {
+    /// Returns `doc` with the status of the awaited thing as its request.
+    fn select(&mut self, doc: RequestProgressDoc) -> RequestProgressDoc {
+        if matches!(self, Self::RequestOrCycle) {
+            let has_succeeded = doc.request.as_ref().is_none_or(|request| {
+                matches!(request.outcome, Some(RequestOutcome::Done | RequestOutcome::NothingToDo))
+            });
+            *self = if has_succeeded && doc.cycle.is_some() {
+                Self::CycleAfter(doc.last_cycle.clone())
+            } else {
+                Self::Request
+            };
+        }
+        let Self::CycleAfter(before) = self else { return doc };
+        let outcome = match doc.last_cycle.as_ref().filter(|_| doc.last_cycle != *before) {
+            None if doc.cycle.is_some() => {
+                return RequestProgressDoc { request: doc.cycle.clone(), ..doc };
+            }
+            None | Some(LastCycle { ended: CycleOutcome::Aborted, .. }) => RequestOutcome::Aborted,
+            Some(LastCycle { accepted: Some(_), .. }) => RequestOutcome::Accepted,
+            Some(LastCycle { ended: CycleOutcome::RolledBack, .. }) => RequestOutcome::RolledBack,
+            Some(LastCycle { ended: CycleOutcome::Done, .. }) => RequestOutcome::Done,
+        };
+        let status = RequestStatus { outcome: Some(outcome), ..RequestStatus::default() };
+        RequestProgressDoc { request: Some(status), ..doc }
+    }
 }
 
 #[derive(Debug)]
@@ -112,12 +150,16 @@ async fn fetch_task_progress() -> Option<UpdateTaskProgress> {
 }
 
 /// Follows the latest request to its end if `script` says so, or else until it waits for its cycle.
-async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, CliError> {
+async fn follow_request(
+    mut awaited: Awaited,
+    script: WaitArgs,
+    what: &str,
+) -> Result<RequestReport, CliError> {
     let (began, mut lines) = (Instant::now(), ProgressLines::default());
     let (mut last_answer, mut steps) = (began, Steps::for_stderr());
     loop {
         let has_timed_out = script.timeout.is_some_and(|limit| began.elapsed() >= limit);
-        match fetch_request_progress().await {
+        match fetch_request_progress().await.map(|doc| awaited.select(doc)) {
             Ok(RequestProgressDoc { request: None, .. }) => {
                 let (outcome, reason) =
                     (RequestOutcome::NothingToDo, "no cycle has been requested".into());
@@ -136,7 +178,11 @@ async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, C
                 return Ok(RequestReport::requested(what));
             }
             Ok(doc) if has_timed_out => {
-                let message = format!("timed out, but the request stands: {}", doc.verdict.text);
+                let state = match awaited {
+                    Awaited::CycleAfter(_) => "the cycle goes on",
+                    _ => "the request stands",
+                };
+                let message = format!("timed out, but {state}: {}", doc.verdict.text);
                 return Ok(RequestReport {
                     stage: RequestStage::TimedOut,
                     changed: true,
@@ -176,7 +222,7 @@ pub(super) async fn report_request(
     what: &str,
 ) -> Result<RequestReport, CliError> {
     if script.waits() {
-        follow_request(script, what).await
+        follow_request(Awaited::Request, script, what).await
     } else {
         Ok(RequestReport::requested(what))
     }
@@ -192,7 +238,7 @@ pub(super) async fn request_installation(
         return RequestReport::requested(what).print(script, json!({}));
     }
     control.request_install_after_check(packages.iter().map(String::as_str).collect()).await?;
-    follow_request(script, what).await?.print(script, json!({}))
+    follow_request(Awaited::Request, script, what).await?.print(script, json!({}))
 }
 
 pub(super) async fn request_reboot(args: RebootArgs) -> Result<u8, CliError> {
@@ -210,17 +256,7 @@ pub(super) async fn wait_for_request(
     json: bool,
 ) -> Result<u8, CliError> {
     let script = WaitArgs { wait: true, timeout, json };
-    let mut report = follow_request(script, "").await?;
-    if matches!(
-        report.stage,
-        RequestStage::Ended(RequestOutcome::Done | RequestOutcome::NothingToDo)
-    ) && let Ok(RequestProgressDoc { can_cancel: true, verdict, .. }) =
-        fetch_request_progress().await
-    {
-        report.message =
-            report.message.and("; but that is not about the cycle under way: ").and(verdict.text);
-    }
-    report.print(script, json!({}))
+    follow_request(Awaited::RequestOrCycle, script, "").await?.print(script, json!({}))
 }
 
 pub(super) async fn cancel_request(output: OutputFormat) -> Result<u8, CliError> {
