@@ -119,6 +119,7 @@ def scenario(lab: Lab) -> None:
             bypassed_quarantine_is_reported,
             drained_service_is_checked,
             rollback_starts_an_accepted_service,
+            slow_worker_is_named,
             killed_worker_is_named,
             backup_keeps_its_service_stopped,
             command_through_sudo_is_awaited,
@@ -430,6 +431,20 @@ def rollback_starts_an_accepted_service(server: Server) -> None:
         assert node.processes("late.service"), status_text(node)
     finally:
         node.script("rm -f /etc/lab-broken; systemctl disable -q --now late")
+
+
+def slow_worker_is_named(server: Server) -> None:
+    node, drop_in = server.node, "/etc/systemd/system/postgrey.service.d/slow.conf"
+    node.write(drop_in, f"[Service]\nExecStop=+/bin/sh -c '{TASK}'\nTimeoutStopSec=2min\n")
+    node.script("systemctl daemon-reload")
+    server.await_age_of("postgrey.service")
+    server.add_raised("libnet-server-perl")
+    last = server.offer()
+    try:
+        until("the status names it", lambda: "postgrey.service is still stopping" in str(node.explain()["verdict"]), 45, 1, node.explain)
+    finally:
+        node.script(f"rm {drop_in}; touch /run/lab-end; systemctl daemon-reload")
+    server.await_end(last)
 
 
 def killed_worker_is_named(server: Server) -> None:

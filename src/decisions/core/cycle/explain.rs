@@ -56,6 +56,10 @@ impl AgentExplanation {
                 && self.verdict.has_code(VerdictCode::UpToDate))
         {
             self.verdict = note;
+        } else if note.has_code(VerdictCode::Restoring) {
+            if self.verdict.has_code(VerdictCode::Restoring) {
+                self.verdict.text = self.verdict.text.clone().and(": ").and(note.text);
+            }
         } else if !(note.is_reported_by_checks() && note.code == self.verdict.code) {
             self.also.push(note);
         }

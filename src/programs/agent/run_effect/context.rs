@@ -1,13 +1,17 @@
 //! The settings, handles and helpers that every effect's task receives.
 
-use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
 use lockkeeper_api::executor::{ExecutorProxy, HookCycleInfo};
 use lockkeeper_config::settings::{MeteredPolicy, Settings};
 use lockkeeper_core::{
     cycle::{
-        config_test::ConfigTestScope, event::EffectOutcome, hook::HookPoint,
-        quarantine::QuarantineMemory, service::ServiceReport,
+        config_test::ConfigTestScope,
+        event::EffectOutcome,
+        hook::HookPoint,
+        quarantine::QuarantineMemory,
+        service::ServiceReport,
+        verdict::{Verdict, VerdictCode},
     },
     error::format_error_chain,
     lock::semaphore::GroupViews,
@@ -42,6 +46,9 @@ const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest interval between checks on whether a maintainer script hangs.
 const MAX_HUNG_SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// A service is slow if two polls in a row find it stopping or starting.
+const SLOW_SERVICE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delay between attempts to find out whether an etcd member runs on this node.
 const ETCD_MEMBER_QUERY_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -203,6 +210,37 @@ impl EffectContext {
                 }
             }
         };
+        self.run_with_notes(work, poll).await
+    }
+
+    /// Awaits `work`, and meanwhile names the services that systemd is slow to stop or to start.
+    pub(super) async fn run_with_slow_service_watch<T>(&self, work: impl Future<Output = T>) -> T {
+        let poll = async {
+            let (systemd, mut before) = (Systemd::new(self.bus.clone()), BTreeSet::new());
+            loop {
+                tokio::time::sleep(SLOW_SERVICE_POLL_INTERVAL).await;
+                let mut now = BTreeSet::new();
+                for (state, verb) in [("deactivating", "stopping"), ("activating", "starting")] {
+                    let names = systemd.list_unit_names(&[state], &["*.service"]).await;
+                    let names =
+                        names.into_iter().flatten().filter(|name| !name.starts_with("lockkeeper"));
+                    now.extend(names.map(|name| format!("{name} is still {verb}")));
+                }
+                let slow = Vec::from_iter(now.intersection(&before).map(String::as_str)).join(", ");
+                let note = (!slow.is_empty()).then(|| Verdict::new(VerdictCode::Restoring, slow));
+                let _ = self.inputs.send(DriverInput::EffectNote(note));
+                before = now;
+            }
+        };
+        self.run_with_notes(work, poll).await
+    }
+
+    /// Awaits `work`, and then withdraws the last note that the endless `poll` has sent.
+    async fn run_with_notes<T>(
+        &self,
+        work: impl Future<Output = T>,
+        poll: impl Future<Output = T>,
+    ) -> T {
         let done = tokio::select! {
             done = work => done,
             never = poll => never,

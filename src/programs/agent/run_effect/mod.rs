@@ -362,6 +362,15 @@ async fn restore_workloads(
     if context.config_test_scope != ConfigTestScope::Exempt {
         context.wait_for_endangered_jobs().await;
     }
+    let restore = Box::pin(restart_and_restore(&context, plan, retried));
+    context.run_with_slow_service_watch(restore).await
+}
+
+async fn restart_and_restore(
+    context: &EffectContext,
+    plan: Option<PlanId>,
+    retried: Vec<String>,
+) -> EffectResult {
     let executor = context.executor_proxy().await?;
     if let Some(plan) = plan {
         let call = executor.restart_stale_services(plan.as_str());
