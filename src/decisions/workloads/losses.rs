@@ -23,6 +23,8 @@ pub struct Losses {
     failing: BTreeSet<String>,
     /// What a person has accepted during the current job.
     accepted: BTreeSet<String>,
+    /// What a person has accepted during the previous job, or since its end.
+    accepted_before: BTreeSet<String>,
     /// The facts that have failed in any job, oldest first, so that they can be measured again.
     facts: Vec<BaselineFact>,
 }
@@ -30,7 +32,7 @@ pub struct Losses {
 impl Losses {
     pub fn begin_job(&mut self) {
         self.failing.clear();
-        self.accepted.clear();
+        self.accepted_before = std::mem::take(&mut self.accepted);
     }
 
     pub fn note_health_check(&mut self, failing: &[String], violated: Vec<BaselineFact>) {
@@ -54,6 +56,16 @@ impl Losses {
     pub fn accept(&mut self, names: &[&str]) {
         self.lost.retain(|name, _| !names.contains(&name.as_str()));
         self.accepted.extend(names.iter().map(|name| (*name).to_owned()));
+    }
+
+    /// Counts the guests as lost again whose loss was accepted just before this job. The person may be rolling
+    /// back to repair them, but may also have started them on another host, so lockkeeper does not start them.
+    pub fn expect_accepted_guests(&mut self, now: Timestamp) {
+        let guests =
+            self.facts.iter().filter(|fact| fact.guest().is_some()).map(BaselineFact::name);
+        self.lost.extend(
+            guests.filter(|name| self.accepted_before.contains(name)).map(|name| (name, now)),
+        );
     }
 
     /// Forgets what is back, which is all but the `down`.

@@ -79,6 +79,7 @@ def scenario(lab: Lab) -> None:
         installation_in_a_guest_is_awaited,
         migrated_guest_is_not_started,
         guest_that_cannot_start_does_not_hold_the_slot,
+        accepted_guest_is_missed_after_a_rollback,
         guests_of_a_cloud_are_left_down,
     )
 
@@ -249,6 +250,23 @@ def guest_that_cannot_start_does_not_hold_the_slot(host: Host) -> None:
         until("the status names the guest", lambda: "guest box (lxc) no longer runs" in status_text(host.node), 30, 1)
     finally:
         host.node.script("sed -i /gone/d /var/lib/lxc/box/config")
+
+
+def accepted_guest_is_missed_after_a_rollback(host: Host) -> None:
+    """The update breaks the guest's next start, which comes with a later reboot."""
+    node = host.node
+    node.write("/usr/local/bin/hook", "#!/bin/sh\ntest ! -e /etc/lab-broken\n", 0o755)
+    node.script("echo 'lxc.hook.pre-start = /usr/local/bin/hook' >> /var/lib/lxc/box/config; lxc-start box")
+    host.add_kernel("touch /etc/lab-broken", needs_reboot=False)
+    host.update(timeout=240)
+    node.rebootctl("reboot", "--now")
+    until("the reboot has failed", lambda: node.boot_id and node.status() and node.phase() == "failed", 240, 0.5)
+    node.rebootctl("accept", "--reason", "to roll back")
+    until("the machine is back in service", lambda: node.phase() == "steady", 30, 0.5, node.explain)
+    node.rebootctl("rollback", "--now", "--yes", "--wait", check=False)
+    host.await_incident("guest box")
+    node.script("lxc-start box")
+    host.await_end_of_incident("guest box")
 
 
 def guests_of_a_cloud_are_left_down(host: Host) -> None:

@@ -19,7 +19,7 @@ use lockkeeper_core::{
         plan::PlanId,
     },
 };
-use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
     PackageError, TransactionRefusal, data_steps,
     plans::{self, TransactionDirection, TransactionOutcome},
@@ -35,7 +35,7 @@ use crate::{
     conversions::or_dbus_failed_error,
     package_manager::detect_package_manager,
     reboot::{kernel_trial, stale},
-    workloads::{after_rollback, failed_units},
+    workloads::{after_rollback, failed_units, losses},
 };
 
 /// Converts the outcome of a rollback into the report for the agent.
@@ -164,6 +164,10 @@ pub(super) async fn roll_back_and_reset_units(
         };
         let _ =
             or_dbus_failed_error(failed_units::reset_failed_units_after_rollback(context).await);
+        let now = clock::wall_clock_now();
+        let _ = or_dbus_failed_error(losses::edit(context, |losses| {
+            losses.expect_accepted_guests(now);
+        }));
     }
     Ok(report)
 }
