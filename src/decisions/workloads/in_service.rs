@@ -11,6 +11,7 @@ use crate::{
     container::{Container, ContainerHealth, RestartPolicy},
     late_failures::describe_failure,
     restart_loop::is_in_restart_loop,
+    rootless::{prefix_with_user, split_user_prefix},
     stop_reason::{WorkloadEvent, WorkloadEventKind},
     unit::{MAX_WAIT_FOR_JOB, SystemdUnit},
 };
@@ -18,15 +19,20 @@ use crate::{
 pub const SERVICE_MEMORY_SCHEMA: u32 = 1;
 /// Limits [`ServiceMemory::stopped`], because some machines give each new container another name.
 const MAX_STOPPED: usize = 200;
+/// The maximum number of workloads that are watched for one user.
+const MAX_WORKLOADS_PER_USER: usize = 200;
 
 /// The state of one service, container or probe. One that is stopped on purpose, or is a job, has none.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkloadStatus {
     Working,
     /// It is still starting, or its state is unknown.
     Unsure(String),
     Failed(String),
 }
+
+/// The states of workloads, by name.
+pub type WorkloadStatuses = BTreeMap<String, WorkloadStatus>;
 
 /// The workloads that the machine has been running, named as in health reports. This outlasts a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +58,7 @@ pub struct ServiceMemory {
 
 impl ServiceMemory {
     /// Takes note of the present `conditions`, and returns the faults, the newest first.
-    pub fn update(
-        &mut self,
-        conditions: &BTreeMap<String, WorkloadStatus>,
-        now: Timestamp,
-    ) -> Vec<ServiceFault> {
+    pub fn update(&mut self, conditions: &WorkloadStatuses, now: Timestamp) -> Vec<ServiceFault> {
         let is_down = |name: &String| {
             conditions.get(name).is_some_and(|found| *found != WorkloadStatus::Working)
         };
@@ -82,7 +84,7 @@ impl ServiceMemory {
     }
 
     /// Notes what has stopped, and expects it again as soon as it works or fails.
-    fn follow_stops(&mut self, conditions: &BTreeMap<String, WorkloadStatus>) {
+    fn follow_stops(&mut self, conditions: &WorkloadStatuses) {
         let is_back = |name: &mut String| {
             matches!(
                 conditions.get(name),
@@ -117,11 +119,46 @@ impl ServiceMemory {
             && !self.accepted.contains(&event.name)
     }
 
+    /// Returns the part that `user`'s helper needs, without the user in the names.
+    #[must_use]
+    pub fn of_user(&self, user: &str) -> Self {
+        let own = |name: &String| {
+            split_user_prefix(name)
+                .filter(|(owner, _)| *owner == user)
+                .map(|(_, rest)| rest.to_owned())
+        };
+        Self {
+            expected: self.expected.iter().filter_map(own).collect(),
+            stopped: self.stopped.iter().filter_map(own).collect(),
+            accepted: self.accepted.iter().filter_map(own).collect(),
+            down_since: self
+                .down_since
+                .iter()
+                .filter_map(|(name, at)| Some((own(name)?, *at)))
+                .collect(),
+            verified: self.verified,
+            ..Self::default()
+        }
+    }
+
     /// Stops counting the failures of `names`.
     pub fn accept(&mut self, names: &[&str]) {
         self.accepted.extend(names.iter().map(|name| (*name).to_owned()));
         self.down_since.retain(|name, _| !names.contains(&name.as_str()));
     }
+}
+
+/// Prefixes each name and message with the user's name, and limits their number.
+pub fn sanitize_user_statuses(
+    user: &str,
+    statuses: WorkloadStatuses,
+) -> impl Iterator<Item = (String, WorkloadStatus)> {
+    statuses.into_iter().take(MAX_WORKLOADS_PER_USER).map(move |(name, mut status)| {
+        if let WorkloadStatus::Unsure(text) | WorkloadStatus::Failed(text) = &mut status {
+            *text = prefix_with_user(user, text);
+        }
+        (prefix_with_user(user, &name), status)
+    })
 }
 
 /// Returns whether `unit` is an administrator's own service that has failed in the first hour of a new instance.

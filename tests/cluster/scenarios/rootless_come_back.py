@@ -72,6 +72,7 @@ def scenario(lab: Lab) -> None:
         assert text in journal, f"not in the journal: {text}"
 
     replaced_mount_reaches_a_container(lab, node)
+    faults_between_cycles_are_seen(node)
     broken_runtime_is_rolled_back(lab, node)
 
     lab.say("a container that is unhealthy after the boot")
@@ -95,6 +96,32 @@ def replaced_mount_reaches_a_container(lab: Lab, node: Node) -> None:
     until("the update is done", lambda: node.state()["last"] != last and node.phase() == "steady", 120, 0.3, node.explain)
     assert as_user(node, "alice", "podman exec photos /bin/busybox cat /data/db", check=False) == "new\n"
     as_user(node, "alice", "podman rm --force photos")
+
+
+def faults_between_cycles_are_seen(node: Node) -> None:
+    setting = "/etc/lockkeeper/conf.d/watch.toml"
+
+    def await_outage(text: str) -> None:
+        node.look()
+        until(f"an outage names {text}", lambda: text in node.rebootctl("healthy", check=False).stderr, 60, 1, node.explain)
+
+    def await_service() -> None:
+        node.look()
+        until("the machine is in service", lambda: node.rebootctl("healthy", check=False).returncode == 0, 60, 1, node.explain)
+
+    node.script(f"echo fleet.keep_majority = true > {setting}; systemctl reload lockkeeperd")
+    as_user(node, "alice", f"{RUN} --name photos --restart=always --volume=/mnt:/data {IDLE}")
+    node.rebootctl("check")
+    await_service()
+    node.script("umount --lazy /mnt")
+    await_outage("alice: container photos (podman)")
+    as_user(node, "alice", "podman rm --force photos")
+    await_service()
+    as_user(node, "alice", "systemctl --user kill --signal=SEGV job")
+    await_outage("alice: job.service")
+    as_user(node, "alice", "systemctl --user start job")
+    await_service()
+    node.script(f"rm {setting}; systemctl reload lockkeeperd")
 
 
 def broken_runtime_is_rolled_back(lab: Lab, node: Node) -> None:

@@ -18,7 +18,7 @@ use rustix::process::geteuid;
 
 pub use super::user_protocol::USER_HELPER_SUBCOMMAND;
 use super::{
-    mounts, outlook, record, restore,
+    in_service, mounts, outlook, record, restore,
     user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask, state_dir_of_user},
     verify,
 };
@@ -126,6 +126,9 @@ async fn handle_user_helper_request(
         ),
         UserHelperTask::Restart { services, step } => UserHelperResponse::NotRestarted(
             stale::restart_own_services(&context, services, step).await?,
+        ),
+        UserHelperTask::Observe(memory) => UserHelperResponse::Observed(
+            in_service::observe_own_workloads(&context, *memory).await?,
         ),
         UserHelperTask::Foresee => UserHelperResponse::Foreseen(Box::new(
             outlook::predict_own_workloads_after_reboot(&context).await?,

@@ -14,8 +14,8 @@ use lockkeeper_workloads::{
     check::HealthCheckOutcome,
     container::ContainerEngine,
     in_service::{
-        ServiceMemory, WorkloadStatus, has_failed_on_new_machine, status_of_container,
-        status_of_unit,
+        ServiceMemory, WorkloadStatus, WorkloadStatuses, has_failed_on_new_machine,
+        status_of_container, status_of_unit,
     },
     unit::SystemdUnit,
 };
@@ -24,14 +24,12 @@ use tracing::warn;
 use super::{
     checks, late_failures, losses, programs,
     service_memory::{load_memory, save_memory},
-    still_down,
+    still_down, users,
 };
 use crate::{context::ExecutorContext, conversions::or_dbus_failed_error, error::WorkloadError};
 
 /// The event of a stop may come this long before the container's exit.
 const LONGEST_STOP: SignedDuration = SignedDuration::from_mins(10);
-
-type WorkloadStatuses = BTreeMap<String, WorkloadStatus>;
 
 pub(crate) async fn accept_faults(context: &ExecutorContext, names: &[&str]) -> Result<(), Error> {
     let _guard = context.service_memory_lock.lock().await;
@@ -64,9 +62,11 @@ pub(crate) async fn report_service(
     if watches_all {
         let (containers, probes) =
             tokio::join!(observe_containers(context, &mut memory), observe_probes(context));
-        report.needs_polling = containers.is_some() || !probes.is_empty();
+        let rootless = users::observe_all_users_workloads(context, &memory).await?;
+        report.needs_polling =
+            containers.is_some() || !probes.is_empty() || !context.users.is_empty();
         memory.expected.extend(probes.keys().cloned());
-        conditions.extend(containers.into_iter().flatten().chain(probes));
+        conditions.extend(containers.into_iter().flatten().chain(probes).chain(rootless));
     } else if memory.accepted.iter().any(|name| name.starts_with("container ")) {
         conditions.extend(observe_containers(context, &mut memory).await.into_iter().flatten());
     }
@@ -87,6 +87,16 @@ pub(crate) async fn report_service(
     }
     still_down::report_losses(context, &mut report).await?;
     Ok(report)
+}
+
+/// The task of a user's helper.
+pub(super) async fn observe_own_workloads(
+    context: &ExecutorContext,
+    mut memory: ServiceMemory,
+) -> Result<WorkloadStatuses, WorkloadError> {
+    let mut statuses = observe_units(context, &mut memory, true).await?;
+    statuses.extend(observe_containers(context, &mut memory).await.into_iter().flatten());
+    Ok(statuses)
 }
 
 /// Without `watches_all`, only the accepted services are of interest.

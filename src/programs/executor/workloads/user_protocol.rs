@@ -5,8 +5,12 @@ use std::collections::BTreeMap;
 
 use lockkeeper_core::disturbance::DisturbanceKind;
 use lockkeeper_workloads::{
-    cluster::ClusterManagers, container::ContainerEngine, outlook::RebootOutlook,
-    record::WorkloadRecord, rootless::WorkloadHealth,
+    cluster::ClusterManagers,
+    container::ContainerEngine,
+    in_service::{ServiceMemory, WorkloadStatuses},
+    outlook::RebootOutlook,
+    record::WorkloadRecord,
+    rootless::WorkloadHealth,
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +58,8 @@ pub(crate) enum UserHelperTask {
     },
     /// Compare the user's workloads with the record and report failures.
     Verify { record: Box<WorkloadRecord> },
+    /// Find the state of the user's workloads between cycles.
+    Observe(Box<ServiceMemory>),
     /// Predict what a reboot would do to the user's workloads.
     Foresee,
     /// Run a test container in this engine.
@@ -82,6 +88,8 @@ pub(crate) enum UserHelperResponse {
     Restored(Vec<String>),
     /// The result of verifying the user's workloads.
     Judged(WorkloadHealth),
+    /// The state of each of the user's workloads.
+    Observed(WorkloadStatuses),
     /// The predicted effect of a reboot on the user's workloads.
     Foreseen(Box<RebootOutlook>),
     /// The test container has run.

@@ -17,6 +17,7 @@ use lockkeeper_systemd::{
 };
 use lockkeeper_workloads::{
     container::ContainerEngine,
+    in_service::{ServiceMemory, WorkloadStatus, WorkloadStatuses, sanitize_user_statuses},
     outlook::RebootOutlook,
     record::WorkloadRecord,
     risk::unwatched_container_warnings,
@@ -357,6 +358,46 @@ async fn verify_user_workloads(
     }
 }
 
+/// Returns the state of the configured users' workloads between cycles. This changes nothing, so it does not wait
+/// for other helpers, which may be pulling an image.
+pub(super) async fn observe_all_users_workloads(
+    context: &ExecutorContext,
+    memory: &ServiceMemory,
+) -> Result<WorkloadStatuses, WorkloadError> {
+    if context.users.is_empty() {
+        return Ok(WorkloadStatuses::new());
+    }
+    let (users, semaphore) =
+        (lingering_users_by_name(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
+    let observe = async |user: &LingeringUser| {
+        if is_user_manager_running(context, user).await == Ok(false) {
+            return WorkloadStatuses::new();
+        }
+        let own = memory.of_user(&user.name);
+        let task = UserHelperTask::Observe(Box::new(own.clone()));
+        let why =
+            match run_user_helper(context, user, "observe", task, USER_WORKLOAD_INSPECT_TIMEOUT)
+                .await
+            {
+                Ok(UserHelperResponse::Observed(statuses)) => return statuses,
+                Ok(other) => describe_unexpected_helper_response(&other),
+                Err(why) => why,
+            };
+        let unknown = |name: String| {
+            (name.clone(), WorkloadStatus::Unsure(format!("{name} cannot be inspected: {why}")))
+        };
+        own.expected.into_iter().map(unknown).collect()
+    };
+    let users =
+        Vec::from_iter(users.values().filter(|user| matches_any_glob(&context.users, &user.name)));
+    let all = join_all(users.iter().map(|user| with_permit(&semaphore, observe(user)))).await;
+    Ok(users
+        .iter()
+        .zip(all)
+        .flat_map(|(user, own)| sanitize_user_statuses(&user.name, own))
+        .collect())
+}
+
 /// Has the helper of each user in `by_user` take this `step` for the user's services. Returns those that are not
 /// restarted, as `alice/web.service`, each with the reason.
 pub(crate) async fn restart_services(
@@ -540,6 +581,7 @@ fn describe_unexpected_helper_response(answer: &UserHelperResponse) -> String {
         UserHelperResponse::Recorded(_) => "a record",
         UserHelperResponse::Restored(_) => "a list of started workloads",
         UserHelperResponse::Judged(_) => "a verification result",
+        UserHelperResponse::Observed(_) => "a list of states",
         UserHelperResponse::Foreseen(_) => "a reboot prediction",
         UserHelperResponse::Images(_) => "a result about images",
         UserHelperResponse::Kill(_) => "a result about a kill",
