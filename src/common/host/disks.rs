@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     layout::SystemPathLayout,
-    mounts::{Mount, parse_mount_table},
+    mounts::{Mount, read_host_mounts},
     room::Room,
 };
 
@@ -36,8 +36,6 @@ pub struct DiskState {
 /// Returns the state of each file system, by mount point.
 #[must_use]
 pub fn measure_disks(layout: &SystemPathLayout) -> BTreeMap<String, DiskState> {
-    // The executor's sandbox has most of them read-only.
-    let table = fs::read_to_string(layout.path_under_root("proc/1/mountinfo")).unwrap_or_default();
     let is_used = |Mount { mount_point, fs_type, .. }: &Mount| {
         mount_point == Path::new("/")
             || (LOCAL_TYPES.contains(&fs_type.as_str())
@@ -46,7 +44,11 @@ pub fn measure_disks(layout: &SystemPathLayout) -> BTreeMap<String, DiskState> {
     let measure = |mount: Mount| {
         Some((mount.mount_point.display().to_string(), measure_disk(layout, &mount)?))
     };
-    parse_mount_table(&table).filter(is_used).filter_map(measure).collect()
+    read_host_mounts(&layout.path_under_root(""))
+        .into_iter()
+        .filter(is_used)
+        .filter_map(measure)
+        .collect()
 }
 
 /// Returns whether the file system of `path` does not answer within `limit`. This wakes a disk that sleeps.
@@ -60,9 +62,12 @@ pub async fn hangs(path: &Path, limit: Duration) -> bool {
 /// Returns the mount points of the file systems that a server or a daemon provides.
 #[must_use]
 pub fn list_shares(layout: &SystemPathLayout) -> Vec<PathBuf> {
-    let table = fs::read_to_string(layout.path_under_root("proc/1/mountinfo")).unwrap_or_default();
     let is_share = |mount: &Mount| SHARE_TYPES.iter().any(|kind| mount.fs_type.starts_with(kind));
-    parse_mount_table(&table).filter(is_share).map(|mount| mount.mount_point).collect()
+    read_host_mounts(&layout.path_under_root(""))
+        .into_iter()
+        .filter(is_share)
+        .map(|mount| mount.mount_point)
+        .collect()
 }
 
 fn measure_disk(layout: &SystemPathLayout, mount: &Mount) -> Option<DiskState> {

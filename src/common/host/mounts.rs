@@ -46,8 +46,16 @@ pub struct Mount {
 /// Returns the mount that contains `path`. If mounts are stacked, returns the topmost one.
 pub fn mount_containing(layout: &SystemPathLayout, path: &Path) -> io::Result<Mount> {
     let table = fs::read_to_string(layout.path_under_root("proc/self/mountinfo"))?;
-    find_mount_containing_path(&table, path)
+    find_mount_containing_path(&Vec::from_iter(parse_mount_table(&table)), path)
+        .cloned()
         .ok_or_else(|| io::Error::other(format!("nothing is mounted at {}", path.display())))
+}
+
+/// Returns the mounts of the first process, because a sandbox has others. An unreadable table counts as empty.
+#[must_use]
+pub fn read_host_mounts(root: &Path) -> Vec<Mount> {
+    let table = fs::read_to_string(root.join("proc/1/mountinfo")).unwrap_or_default();
+    parse_mount_table(&table).collect()
 }
 
 /// Parses the text of a mount table. Of several mounts at one mount point, the last is the visible
@@ -56,11 +64,12 @@ pub fn parse_mount_table(table: &str) -> impl DoubleEndedIterator<Item = Mount> 
     table.lines().filter_map(Mount::parse_mountinfo_line)
 }
 
-/// Returns the visible mount of `table` that contains `path`.
+/// Returns the visible one of `mounts` that contains `path`.
 #[must_use]
-pub fn find_mount_containing_path(table: &str, path: &Path) -> Option<Mount> {
+pub fn find_mount_containing_path<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     // `max_by_key` returns the last of several mounts at one mount point, which is the visible one.
-    parse_mount_table(table)
+    mounts
+        .iter()
         .filter(|mount| path.starts_with(&mount.mount_point))
         .max_by_key(|mount| mount.mount_point.components().count())
 }
@@ -161,15 +170,21 @@ mod tests {
 
     #[test]
     fn path_resolves_to_the_topmost_mount() {
-        let mount_of =
-            |path: &str| find_mount_containing_path(SAMPLE_MOUNTINFO, Path::new(path)).unwrap();
+        let mount_of = |path: &str| {
+            find_mount_containing_path(
+                &Vec::from_iter(parse_mount_table(SAMPLE_MOUNTINFO)),
+                Path::new(path),
+            )
+            .cloned()
+            .unwrap()
+        };
         assert_eq!(mount_of("/boot/vmlinuz").device, "8:2");
         assert_eq!((&*mount_of("/").fs_type, &*mount_of("/boot").fs_type), ("btrfs", "ext4"));
         assert_eq!(mount_of("/boot/efi/x").device, "8:1");
         assert_eq!(mount_of("/bootstrap").device, "0:39");
         let inside = mount_of("/bootstrap").path_in_file_system(Path::new("/usr/x")).unwrap();
         assert_eq!(inside, Path::new("/@/usr/x"));
-        assert_eq!(find_mount_containing_path("", Path::new("/")), None);
+        assert_eq!(find_mount_containing_path(&[], Path::new("/")), None);
     }
 
     #[test]

@@ -17,6 +17,7 @@ const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn add_real_sources(containers: &mut [Container]) {
     let read = |process: &str| fs::read_to_string(format!("/proc/{process}/mountinfo")).ok();
     let Some(host) = read("1") else { return };
+    let host = Vec::from_iter(parse_mount_table(&host));
     for container in containers.iter_mut().filter(|container| !container.mounted.is_empty()) {
         (container.real_sources, container.detached_source) = find_real_sources(
             container,
@@ -40,9 +41,8 @@ pub async fn find_hanging_source(containers: &[Container]) -> Option<&PathBuf> {
 fn find_real_sources(
     container: &Container,
     own: &str,
-    host: &str,
+    host: &[Mount],
 ) -> (Vec<PathBuf>, Option<PathBuf>) {
-    let (table, host) = (host, Vec::from_iter(parse_mount_table(host)));
     let (mut found, mut detached) = (Vec::new(), None);
     for (source, destination) in &container.mounted {
         let Some(mount) = parse_mount_table(own).rfind(|mount| mount.mount_point == *destination)
@@ -56,7 +56,7 @@ fn find_real_sources(
             others.filter_map(|other| other.path_to_root_of(&mount)).collect();
         // A file system that has come after the container covers the path. One of autofs goes when it is idle.
         let leads_there = |path: &PathBuf| {
-            let visible = find_mount_containing_path(table, path);
+            let visible = find_mount_containing_path(host, path);
             visible.is_some_and(|visible| visible.path_to_root_of(&mount).as_ref() == Some(path))
         };
         let is_attached =
@@ -90,6 +90,7 @@ mod tests {
             |root: &str, point: &str| format!("1 1 0:40 {root} {point} rw - nfs4 nas:/ rw\n");
         let host =
             line("/", "/mnt/nas") + &line("/media", "/export/media") + &line("/tv", "/volumes/tv");
+        let host = Vec::from_iter(parse_mount_table(&host));
         for (source, is_bind, root, expected) in [
             ("/mnt/nas/media", true, "/media", &["/mnt/nas/media"][..]),
             ("/srv/link", true, "/photos", &["/mnt/nas/photos"]),
@@ -105,7 +106,7 @@ mod tests {
                 find_real_sources(&container, &line(root, "/data"), &host).0,
                 Vec::from_iter(expected.iter().map(PathBuf::from))
             );
-            let detached = find_real_sources(&container, &line(root, "/data"), "").1;
+            let detached = find_real_sources(&container, &line(root, "/data"), &[]).1;
             assert_eq!(detached, is_bind.then(|| source.into()));
         }
     }

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use lockkeeper_host::{
     config_lines::read_lines_without_comments,
-    mounts::{find_mount_containing_path, parse_mount_table},
+    mounts::{Mount, find_mount_containing_path, read_host_mounts},
 };
 use lockkeeper_workloads::{
     baseline::guest::{Guest, GuestManager},
@@ -14,7 +14,7 @@ use lockkeeper_workloads::{
     running_jobs::RunningJob,
 };
 
-/// What libvirt's status file has during a job that a reboot would cut off.
+/// The texts in libvirt's status file during a job that a reboot would cut off.
 const JOB_MARKS: [&str; 4] =
     ["<blockjob ", " async='migration", " async='backup", " async='snapshot"];
 /// The files from which a boot sets up bridges and mounts.
@@ -117,22 +117,17 @@ fn list_paths(guest: &Guest) -> Vec<String> {
     }
 }
 
-fn read_mount_table() -> String {
-    fs::read_to_string("/proc/1/mountinfo").unwrap_or_default()
-}
-
 /// Returns whether a file system of `guest` is not mounted, so that it would see the directory below.
 #[must_use]
-pub fn lacks_mount(guest: &Guest) -> bool {
-    let mounted = Vec::from_iter(parse_mount_table(&read_mount_table()).map(|one| one.mount_point));
-    guest.mounts.iter().any(|point| !mounted.iter().any(|own| own == point))
+pub fn lacks_mount(guest: &Guest, mounts: &[Mount]) -> bool {
+    guest.mounts.iter().any(|point| !mounts.iter().any(|own| own.mount_point == *point))
 }
 
 /// Returns the mounts of the administrator's that hold the paths of `guest`. ZFS and autofs mount by themselves.
 fn find_mounts(guest: &Guest) -> Vec<String> {
-    let table = read_mount_table();
-    let automatic = parse_mount_table(&table).filter(|mount| mount.fs_type == "autofs");
-    let automatic = Vec::from_iter(automatic.map(|mount| mount.mount_point));
+    let table = read_host_mounts(Path::new("/"));
+    let automatic = table.iter().filter(|mount| mount.fs_type == "autofs");
+    let automatic = Vec::from_iter(automatic.map(|mount| &mount.mount_point));
     let point = |path: &String| {
         let mount = find_mount_containing_path(&table, Path::new(path))?;
         let point = mount.mount_point.to_str()?;

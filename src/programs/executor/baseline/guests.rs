@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
-use lockkeeper_host::{clock, processes::list_processes};
+use lockkeeper_host::{clock, mounts::read_host_mounts, processes::list_processes};
 use lockkeeper_inspect::guests::{is_defined, lacks_mount, list_running_guests, with_prediction};
 use lockkeeper_systemd::scripts::{ScriptSpec, run_script_in_unit};
 use lockkeeper_workloads::{
@@ -54,8 +54,9 @@ pub(super) async fn measure(
     now: &mut BaselineMeasurements,
 ) {
     now.running_guests = list_running_guests(&now.processes);
+    let mounts = read_host_mounts(Path::new("/"));
     now.guests_without_mounts =
-        guests.iter().copied().filter(|guest| lacks_mount(guest)).cloned().collect();
+        guests.iter().copied().filter(|guest| lacks_mount(guest, &mounts)).cloned().collect();
     for guest in guests.into_iter().filter(|guest| !guest.is_among(&now.running_guests)) {
         now.undefined_guests.extend((!is_defined(guest)).then(|| guest.clone()));
         for service in guest.manager.stopping_services() {
