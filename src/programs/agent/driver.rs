@@ -440,7 +440,7 @@ impl Agent {
         let notes =
             self.notes.notes.iter().filter(|note| is_current || !note.is_about_kernel_pin());
         let is_idle = self.state.phase.job_holding_slot().is_none();
-        let is_unchanged = is_idle || self.state.phase.clone().into_cancelled().is_some();
+        let is_unchanged = is_idle || self.state.phase.is_cancellable();
         let out_of_service = self
             .service
             .outage

@@ -153,6 +153,12 @@ impl Phase {
         }
     }
 
+    /// Returns whether the cycle holds a lock slot, and has not changed anything yet.
+    #[must_use]
+    pub fn is_cancellable(&self) -> bool {
+        self.clone().into_cancelled().is_some()
+    }
+
     /// Returns the phase that cancels this cycle. Returns `None` unless the cycle holds a lock slot
     /// and has not changed anything yet.
     #[must_use]

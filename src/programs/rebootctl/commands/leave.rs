@@ -95,7 +95,7 @@ pub async fn run_leave_command() -> Result<(bool, &'static str), CliError> {
 
 /// Returns whether the machine holds a slot for a cycle that can still be cancelled.
 fn holds_slot_for_cancellable_cycle(state: Option<State>) -> bool {
-    state.is_some_and(|state| state.phase.into_cancelled().is_some())
+    state.is_some_and(|state| state.phase.is_cancellable())
 }
 
 /// Removes this machine's queue ticket, slot and node record from the lock store, and keeps it away. The
