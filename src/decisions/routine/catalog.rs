@@ -37,8 +37,8 @@ impl<'a> Catalog<'a> {
         self.releases.get(release).into_iter().flat_map(BTreeMap::values).flatten()
     }
 
-    /// Returns the sources that `release` has in a newer version than `base`. What that lacks is compared with the
-    /// machines of `followers`.
+    /// Returns the sources that `release` has in a newer version than `base`. A package that `base` lacks is
+    /// compared with the machines of `followers`.
     pub(crate) fn changed_sources(
         &self,
         release: &Version,

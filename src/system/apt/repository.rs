@@ -70,12 +70,12 @@ impl LocalRepository {
         Self { dir, ..Self::for_stage(layout, batch) }
     }
 
-    /// Returns the id of the plan that the repository belongs to.
-    /// A place for packages that are downloaded only to see whether that works.
+    /// Returns a place for packages that are downloaded only to see whether that works.
     pub(super) fn for_trial_download(layout: &SystemPathLayout, plan: &Plan) -> Self {
         Self { dir: layout.state_dir().join("trial-download"), ..Self::for_stage(layout, plan) }
     }
 
+    /// Returns the id of the plan that the repository belongs to.
     #[must_use]
     pub fn id(&self) -> &PlanId {
         &self.id
