@@ -45,7 +45,10 @@ def rehearsed(lab: Lab, node: Node) -> None:
     refused = node.rebootctl("accept", check=False)
     assert refused.returncode == 1 and "nothing to accept" in refused.stderr, refused.stderr
     boot = node.boot_id
-    node.rebootctl("rehearse", "--now")
+    node.rebootctl("halt", "--reason", "a sale")
+    until("the machine knows of the halt", lambda: node.status()["locks"][0]["halt"], 30)
+    assert "updates are halted" in (said := node.rebootctl("rehearse", "--now").stdout), said
+    node.rebootctl("resume")
     until("the rehearsal has shown it", lambda: verdict(node)[0] == "failed" and node.boot_id != boot, 90)
     said = verdict(node)[1]
     assert "not healthy after the reboot rehearsal: " in said and "shop.service" in said and "toy.service" in said, said

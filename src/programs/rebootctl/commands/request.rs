@@ -17,7 +17,7 @@ use lockkeeper_fleet::wording::Tone;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::connection::{agent_control_proxy, agent_status_proxy};
+use super::connection::{agent_control_proxy, agent_status_proxy, fetch_local_agent_status};
 use crate::{
     error::{CliError, EXIT_OUT_OF_SERVICE, EXIT_ROLLED_BACK, EXIT_TIMED_OUT},
     output::{OutputFormat, ProgressLines, print_json, print_text},
@@ -30,6 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const AGENT_START_TIMEOUT: Duration = Duration::from_secs(120);
 const WHAT_NEXT: &str =
     "`rebootctl explain` shows what it is waiting for, `rebootctl cancel` cancels it";
+const HALTED: &str = ", but updates are halted until `rebootctl resume`";
 
 /// How far a request had got when the command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,11 +85,19 @@ pub(super) struct RequestReport {
 }
 
 impl RequestReport {
-    fn requested(what: &str) -> Self {
+    async fn requested(what: &str) -> Self {
+        // The request has been made, so a failure to read the status is no error.
+        let status = fetch_local_agent_status().await.ok();
+        // A machine that has its slot goes on despite a halt.
+        let status =
+            status.filter(|status| ["steady", "probing", "queued"].contains(&&*status.phase));
+        let is_halted =
+            status.is_some_and(|status| status.locks.iter().any(|lock| lock.halt.is_some()));
+        let halted = if is_halted { HALTED } else { "" };
         Self {
             stage: RequestStage::Requested,
             changed: true,
-            message: format!("{what}; {WHAT_NEXT}").into(),
+            message: format!("{what}{halted}; {WHAT_NEXT}").into(),
         }
     }
 
@@ -175,7 +184,7 @@ async fn follow_request(
                 return Ok(RequestReport::ended(outcome, &status));
             }
             Ok(doc) if !script.waits() && !doc.is_preparing => {
-                return Ok(RequestReport::requested(what));
+                return Ok(RequestReport::requested(what).await);
             }
             Ok(doc) if has_timed_out => {
                 let state = match awaited {
@@ -224,7 +233,7 @@ pub(super) async fn report_request(
     if script.waits() {
         follow_request(Awaited::Request, script, what).await
     } else {
-        Ok(RequestReport::requested(what))
+        Ok(RequestReport::requested(what).await)
     }
 }
 
@@ -235,7 +244,7 @@ pub(super) async fn request_installation(
     let (control, what) = (agent_control_proxy().await?, "installation requested");
     if packages.is_empty() && !script.waits() && !script.json {
         control.request_install_now().await?;
-        return RequestReport::requested(what).print(script, json!({}));
+        return RequestReport::requested(what).await.print(script, json!({}));
     }
     control.request_install_after_check(packages.iter().map(String::as_str).collect()).await?;
     follow_request(Awaited::Request, script, what).await?.print(script, json!({}))
