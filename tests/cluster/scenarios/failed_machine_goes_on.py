@@ -32,6 +32,7 @@ def scenario(lab: Lab) -> None:
     open_shops(node)
 
     rehearsed(lab, node)
+    repaired_rehearsal_is_no_success(lab, node)
     not_the_update(lab, node)
     cured(lab, node)
 
@@ -64,6 +65,16 @@ def rehearsed(lab: Lab, node: Node) -> None:
     also = {one["code"]: one["text"] for one in node.explain()["also"]}
     assert "the shop moves" in also["accepted"] and "shop.service" in also["accepted"], also
     lab.say(f"accepted: {also['accepted']}")
+
+
+def repaired_rehearsal_is_no_success(lab: Lab, node: Node) -> None:
+    open_shops(node)
+    node.rebootctl("rehearse", "--now")
+    until("the group is halted", lambda: lab.etcd.slots().get("halt"), 90)
+    open_shops(node)
+    until("the slot is given back", lambda: not lab.etcd.slots()["holders"] and node.phase() == "steady", 60)
+    assert "rehearsed" not in [one["code"] for one in node.verdicts()], node.explain()
+    node.rebootctl("resume")
 
 
 def not_the_update(lab: Lab, node: Node) -> None:

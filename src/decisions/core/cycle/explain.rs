@@ -271,8 +271,7 @@ pub fn read_failed_verdict(text: &Reason) -> (Reason, bool) {
 fn last_cycle_verdict(state: &State) -> Option<Verdict> {
     let last = state.last.as_ref()?;
     if last.rehearsal {
-        let text =
-            "the reboot rehearsal succeeded: everything that was running before it came back";
+        let text = "the reboot rehearsal succeeded: all that was expected back has come back";
         return Some(Verdict::new(VerdictCode::Rehearsed, text).with_start_time(last.at));
     }
     let accepted = last.accepted.as_ref()?;

@@ -471,6 +471,7 @@ impl StateMachine<'_> {
                     accepted: job.accepted.clone(),
                     rehearsal: job.purpose == JobPurpose::Rehearsal
                         && job.accepted.is_none()
+                        && job.failure.is_none()
                         && ended == CycleOutcome::Done,
                 });
                 self.enter_phase(Phase::Steady);
