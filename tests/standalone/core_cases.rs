@@ -752,3 +752,16 @@ fn apply_after_a_failed_download_names_it() {
     let asked = step(&state, &policy("web-1"), now(NIGHT, 0), Event::Admin(AdminRequest::Apply));
     assert_eq!(asked.ignored.as_deref(), Some("nothing is staged: staging failed: 403"));
 }
+
+#[test]
+fn the_notes_of_a_rollback_end_with_the_next_good_update() {
+    for (installed, are_kept) in [(Some(plan(0).id), false), (None, true)] {
+        let phase = Phase::Releasing { job: job(installed), ended: CycleOutcome::Done };
+        let mut state = with_running_effect(idle_state(now(NIGHT, 0)), phase);
+        state.rollback_notes = Some(Verdict::new(VerdictCode::RollbackNotes, "web fails"));
+        let released = done(EffectId(7), EffectOutcome::Released);
+        let after = step(&state, &policy("web-1"), now(NIGHT, 1000), released).state;
+        assert_eq!(after.phase, Phase::Steady);
+        assert_eq!(after.rollback_notes.is_some(), are_kept);
+    }
+}

@@ -504,6 +504,10 @@ impl StateMachine<'_> {
             // A refused rollback request concerned an earlier update, and is now obsolete.
             self.state.rollback.take_if(|request| !request.is_pending());
         }
+        if job.system_plan().is_some() && !job.is_rollback() && job.failure.is_none() {
+            // They describe the machine as it was before this update.
+            self.state.rollback_notes = None;
+        }
         let mut kept_back = self.state.preparation.kept_back.iter();
         let has_more = kept_back.any(|kept| kept.why.code == KeepBackCode::NotRequested);
         if job.plan.is_some() && (has_more || !self.state.quarantine.is_empty()) {
