@@ -306,7 +306,9 @@ pub fn classify_stale_units(
         unit.files.extend(process.files.first().filter(|file| !unit.files.contains(file)).cloned());
     }
     let units = units.into_values().collect();
-    let restarted = restarted.to_vec();
+    let mut restarted = restarted.to_vec();
+    restarted.sort();
+    restarted.dedup();
     StaleUnitsReport {
         units,
         elsewhere: scan.in_other_root,

@@ -240,7 +240,7 @@ fn processes_are_grouped_by_unit_and_those_without_a_unit_are_listed_separately(
         &StaleProcessScan::default(),
         &facts,
         &sample_restart_rules(),
-        &["web.service".to_owned()],
+        &["web.service".to_owned(), "web.service".to_owned()],
     );
     assert_eq!(done.verdicts()[0].text, "restarted for the last update: web.service");
 }
