@@ -350,7 +350,7 @@ verdict_codes! {
     /// There is [too little memory](small-servers.md#memory) to install the update without the risk
     /// that the kernel kills a service. It begins as soon as there is enough.
     LowMemory = "low-memory", Stuck, "too little memory",
-        run("Add swap, or stop a service; `rebootctl doctor` helps. To update now", "rebootctl apply"),
+        run("Add swap, or stop a service (`rebootctl doctor` helps). Then, to update now", "rebootctl apply"),
         holding(Cycle);
     /// The machine runs on battery, and `blockers.battery` is `"wait"`.
     OnBattery = "on-battery", Transient, "on battery",

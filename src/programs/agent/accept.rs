@@ -43,8 +43,10 @@ pub(super) enum AcceptFailuresError {
     InvalidResponse(#[from] serde_json::Error),
     #[error(transparent)]
     UnknownName(#[from] WorkloadNotMissingError),
-    #[error(transparent)]
-    Store(#[from] LockStoreError),
+    #[error(
+        "accepted, but a halt may remain (run `rebootctl resume` when the lock can be read again)"
+    )]
+    HaltsUnknown(#[source] LockStoreError),
     #[error(
         "accepted, but group {group} is still halted: {} (run `rebootctl resume` to lift the halt)",
         format_error_chain(.error)
@@ -137,7 +139,8 @@ async fn accept_between_cycles(
 /// Lifts the halts that this machine has set. Returns the groups that have no other halt and
 /// therefore resume.
 pub async fn lift_own_halts(snapshot: &AgentSnapshot) -> Result<Vec<String>, AcceptFailuresError> {
-    let views = snapshot.store.view_groups(&snapshot.settings.lock.groups).await?;
+    let views = snapshot.store.view_groups(&snapshot.settings.lock.groups).await;
+    let views = views.map_err(AcceptFailuresError::HaltsUnknown)?;
     let halted_groups = views.iter().filter(|(_, view)| {
         view.slots.halts().any(|halt| halt.by.client() == Some(&snapshot.name))
     });

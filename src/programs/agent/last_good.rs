@@ -93,7 +93,10 @@ pub(super) fn describe_unapplied_config(root: &Path, active: &Settings) -> Optio
 }
 
 fn config_fallback_message(errors: &ConfigErrors) -> String {
-    format!("{}; the last good configuration stays in force", format_error_chain(errors))
+    format!(
+        "{}; the last good configuration stays in force, but checks for updates may fail",
+        format_error_chain(errors)
+    )
 }
 
 /// Returns the link target and inode of /etc/localtime, which change whenever the time zone does.

@@ -24,6 +24,8 @@ use crate::{
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
 
+pub(super) const REPAIR_REASON: &str = "packages that are not completely installed";
+
 /// Returns the job for the next cycle, or `None` if the node has no pending work.
 #[must_use]
 pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
@@ -66,7 +68,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     }
     let mut reasons = Vec::new();
     if repairs {
-        reasons.push("packages that are not completely installed".to_owned());
+        reasons.push(REPAIR_REASON.to_owned());
     }
     if let Some(plan) = plan {
         reasons.push(plan.summary());
@@ -167,7 +169,7 @@ pub fn rollback_refusal(state: &State) -> Option<&'static str> {
     match &state.phase {
         _ if failed_plan_to_roll_back(state).is_some() => None,
         Phase::Failed { job, cause: FailureCause::Health, .. } if job.plan.is_none() => Some(
-            "this machine has failed without an update: to roll back an earlier one, run `rebootctl accept` first",
+            "this machine has failed in a cycle that installed nothing: to roll back an earlier update, run `rebootctl accept` first",
         ),
         Phase::Failed { .. } => {
             Some("this machine has failed, and has no update to roll back: see `rebootctl explain`")

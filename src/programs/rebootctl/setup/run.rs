@@ -194,13 +194,9 @@ async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliErro
     }
     // Last, so that an error above does not leave the machine without any updates.
     if plan.replaces_unattended {
-        let file = unattended::disable_unattended_upgrades(Path::new("/"), None).await;
-        let file = file.map_err(CliError::from_error)?;
-        let _ = writeln!(
-            changes,
-            "Disabled unattended-upgrades, and took over its settings; to enable it again: rm {}",
-            file.display()
-        );
+        let disabled = unattended::disable_unattended_upgrades(Path::new("/"), None).await;
+        disabled.map_err(CliError::from_error)?;
+        changes.push_str("Disabled unattended-upgrades, and took over its settings. Removing lockkeeper enables it again.\n");
     }
     if plan.replaces_podman_timer {
         HostCommand::new("systemctl")
