@@ -108,6 +108,8 @@ def init_again(lab: Lab, node: Node) -> None:
 
     assert json.loads(node.rebootctl("init", "--webhook-format", "json", "--json").stdout)["changed"]
     assert node.read(INIT_FILE).endswith(mine) and "ntfy" not in node.read(INIT_FILE)
+    node.rebootctl("init", "--mail", "none")
+    assert "notify.mail_to = []" in node.read(INIT_FILE), node.read(INIT_FILE)
     lab.say("init changes only what it is asked to, and reports a failed check")
 
 

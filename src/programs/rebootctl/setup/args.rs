@@ -93,7 +93,7 @@ pub struct SetupOptions {
     /// metadata/1.root.json, with or without "sha256:".
     #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
     pub channel_root: Option<String>,
-    /// Send messages to this mail address (repeatable).
+    /// Send messages to this mail address (repeatable), or to "none".
     #[arg(long, value_name = "ADDRESS")]
     pub mail: Vec<String>,
     /// Send messages to this webhook: its URL, or the absolute path of a file with the URL.

@@ -218,12 +218,13 @@ impl<'a> Machine<'a> {
 fn requested_settings(options: &SetupOptions) -> impl Iterator<Item = Setting> {
     let SetupOptions { window, reboot, snaps, updates, mail, webhook, webhook_format, .. } =
         options;
+    let addresses = Vec::from_iter(mail.iter().filter(|address| *address != "none").cloned());
     let settings = [
         window.as_ref().map(window_setting),
         reboot.as_deref().map(|when| Setting::new("reboot.when", when)),
         snaps.as_deref().map(|by| Setting::new("snaps.update", by == "lockkeeper")),
         updates.as_deref().map(|updates| Setting::new("packages.origins", updates)),
-        (!mail.is_empty()).then(|| Setting::new("notify.mail_to", mail.clone())),
+        (!mail.is_empty()).then(|| Setting::new("notify.mail_to", addresses)),
         webhook.is_some().then(|| Setting::new("notify.webhook_url_file", WEBHOOK_URL_FILE)),
         webhook_format.as_deref().map(|format| Setting::new("notify.webhook_format", format)),
     ];
