@@ -101,6 +101,10 @@ def init_again(lab: Lab, node: Node) -> None:
     as_nobody = node.run("setpriv", "--reuid=nobody", "rebootctl", "init", check=False)
     assert as_nobody.returncode == 1 and "needs root" in as_nobody.stderr, as_nobody
 
+    node.script("umask 027; touch /etc/lockkeeper/conf.d/strict.toml")
+    assert "chmod" in (said := node.rebootctl("init", "--yes", check=False).stderr), said
+    node.script("rm /etc/lockkeeper/conf.d/strict.toml")
+
     lab.repo.take_away()
     said = assert_unchanged(node, "init", "--updates", "all")
     assert "check for updates failed" in said and "nothing to install" not in said, said

@@ -14,9 +14,11 @@ use lockkeeper_fleet::{
     incidents::find_incidents,
     problems::{Problem, ProblemKind},
 };
+use lockkeeper_host::accounts::UnixCredentials;
 use lockkeeper_host::{clock, command::HostCommand, node, state_file};
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options};
 use lockkeeper_named_files::AGENT_SERVICE;
+use lockkeeper_named_files::find_agent_file_problems;
 
 use super::{
     agent,
@@ -189,7 +191,7 @@ async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliErro
     if agent::enable_agent().await? {
         changes.push_str("Enabled the agent.\n");
     }
-    if is_booted && agent::reload_or_start_agent().await? {
+    if is_booted && agent::reload_or_start_agent().await.map_err(with_unreadable_files)? {
         changes.push_str("Started the agent.\n");
     }
     // Last, so that an error above does not leave the machine without any updates.
@@ -207,6 +209,17 @@ async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliErro
         let _ = writeln!(changes, "Disabled {PODMAN_TIMER}, and took over its images.");
     }
     Ok(changes)
+}
+
+/// Adds the files that the agent cannot read to its `error`. Root can read them, so the plan was valid.
+fn with_unreadable_files(error: CliError) -> CliError {
+    let (config, agent) =
+        (load_config(Path::new("/")), UnixCredentials::from_account(AGENT_SERVICE.user));
+    let problems = config
+        .ok()
+        .zip(agent)
+        .and_then(|(config, agent)| find_agent_file_problems(&config, &agent).ok());
+    problems.iter().flatten().fold(error, |error, problem| error.with_note(problem))
 }
 
 async fn mention_containers() -> Option<String> {
