@@ -81,6 +81,9 @@ pub fn show_maintenance_windows(
             }
         }
     }
+    if let Some(verdict) = loaded.settings.unreadable.verdict() {
+        writeln!(err, "warning: {}", verdict.text)?;
+    }
     Ok(0)
 }
 

@@ -309,3 +309,13 @@ fn check_warns_about_keys_that_the_strategy_ignores() {
         );
     }
 }
+
+#[test]
+fn windows_warns_that_no_cycle_begins_while_the_fleets_settings_cannot_be_read() {
+    let machine = TestRoot::new(&[
+        (ETC_CONFIG, "strategy = \"etcd-lock\"\netcd.endpoints = [\"http://127.0.0.1:2379\"]"),
+        ("var/lib/lockkeeper-executor/shared-settings.json", "damaged"),
+    ]);
+    let output = run_windows(&machine, "", 0.0);
+    assert!(output.stderr.contains("no cycle begins"), "{}", output.stderr);
+}

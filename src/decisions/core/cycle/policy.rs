@@ -90,7 +90,8 @@ pub struct UnreadableSettings {
 }
 
 impl UnreadableSettings {
-    pub(crate) fn verdict(&self) -> Option<Verdict> {
+    #[must_use]
+    pub fn verdict(&self) -> Option<Verdict> {
         let text = format!(
             "no cycle begins, because a setting of the fleet cannot be read here ({}): correct it with \
              `rebootctl config set`, or install what it needs",
