@@ -133,9 +133,24 @@ impl<'a> Supply<'a> {
         self.versions.contains_key(&key)
     }
 
+    /// Adds the sources of the binary packages in `left_out`, because the packages of one source go together.
+    fn with_sources(&self, left_out: &LeftOut) -> LeftOut {
+        let mut all = left_out.clone();
+        for (named, why) in left_out {
+            let versions = self.versions.iter().filter(|((name, _), _)| *name == named.name);
+            let entries = versions.flat_map(|(_, entries)| entries);
+            all.extend(
+                entries
+                    .filter(|entry| entry.binary() == *named)
+                    .map(|entry| (entry.source(), why.clone())),
+            );
+        }
+        all
+    }
+
     #[must_use]
     pub fn compose(&self, left_out: &LeftOut) -> Composition<'a> {
-        let mut left_out = left_out.clone();
+        let mut left_out = self.with_sources(left_out);
         loop {
             let draft = Draft::new(self, &left_out);
             let dependents = draft.find_dependents_of_held();
@@ -177,8 +192,7 @@ impl<'s, 'a> Draft<'s, 'a> {
     }
 
     fn reason_to_leave_out(&self, entry: &IndexEntry<'_>) -> Option<&'s str> {
-        let listed =
-            [entry.source(), entry.binary()].iter().find_map(|named| self.left_out.get(named));
+        let listed = self.left_out.get(&entry.source());
         let is_phased = entry.field("Phased-Update-Percentage").is_some_and(|share| share != "100");
         listed
             .map(String::as_str)

@@ -73,6 +73,7 @@ fn a_set_has_the_newest_versions_that_can_go_together() {
         ),
         (&["a=2", "b=2", "c=2"], &["a=1", "b=1;Depends: a (= 1)", "c=1"], "a=1 b=1 c=2"),
         (&["a=2;Source: b", "b=2"], &["a=1;Source: b", "b=1"], "a=1 b=1"),
+        (&["a=2;Source: s", "b=2;Source: s"], &["a=1;Source: s", "b=1;Source: s"], "a=1 b=1"),
         (&["a=2;Phased-Update-Percentage: 10", "c=2;Depends: from-elsewhere"], &["a=1"], "a=1 c=2"),
         (&["a=1"], &["a=2", "c=1"], "a=2 c=1"),
     ] {
