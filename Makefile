@@ -154,7 +154,7 @@ cluster: needs-cluster-long $(DEB)
 ## pictures: makes the manual's pictures of the page and of the terminal, with Debian's real updates
 pictures: needs-cluster $(DEB)
 	$(SUDO) tests/cluster/run --deb $(DEB) fleet_at_a_glance
-	cp build/page/broken-fleet-desktop.png docs/fleet.png
+	cp build/page/readme.png docs/fleet.png
 	cp build/page/busy-status.png docs/status.png
 
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)

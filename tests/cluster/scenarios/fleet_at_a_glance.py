@@ -6,9 +6,11 @@ import json
 import re
 import time
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
-from lab import hubs, manual, page, terminal
+from lab import hubs, page, terminal
 from lab.bad_versions import TIMEOUT, WebServers
 from lab.browser import Browser
 from lab.fleet import Lab, each
@@ -21,6 +23,11 @@ LIBRARIES = (b"libjemalloc.so.2", b"libjemalloc.so.3")
 COMMANDS = ["status", "explain", "plan", "log", "log 1", "nodes", "history", "report", "doctor"]
 # The methods of org.lockkeeper1.Status whose replies tests/dbus/terminal.rs plays back.
 REPLIES = ["Status", "Explain", "Record", "Details", "UpdateLog", "Quarantine", "Fleet"]
+# It is daytime in one of them at any hour, so that the window is tonight's.
+ZONES = ["Europe/Berlin", "America/New_York", "America/Los_Angeles", "Asia/Tokyo"]
+# The nodes run the host's kernel, which would only distract in the README.
+DEBIANS_KERNEL = "6.1.0-61-amd64"
+REPLACE_TEXT = "void (document.body.innerHTML = document.body.innerHTML.replaceAll(...%s))"
 
 
 def scenario(lab: Lab) -> None:
@@ -29,7 +36,8 @@ def scenario(lab: Lab) -> None:
     first.script("apt-get -qy install /root/build/lockkeeper-hub_*.deb", timeout=300)
     [join] = re.findall(r"rebootctl join lockkeeper://\S+", hubs.run(first, "init", "--join", "--address", first.address))
     each([second, third], lambda node: node.script(join))
-    zone, *_ = each(nodes, lambda node: manual.set_hour(node, 8))
+    zone = next(name for name in ZONES if 8 <= datetime.now(ZoneInfo(name)).hour < 18)
+    each(nodes, lambda node: node.script(f"ln -sf /usr/share/zoneinfo/{zone} /etc/localtime"))
     each(nodes, wait_for_tonight)
     with closing(Repo(lab.dir / "security", lab.net, PORT + 1)) as security, closing(Browser(lab.net, lab.dir / "browser")) as browser:
         security.release = lab.repo.release | {"Label": "Debian-Security", "Codename": f"{servers.packages.suite}-security"}
@@ -39,11 +47,11 @@ def scenario(lab: Lab) -> None:
         packages = servers.packages
         # The script of ca-certificates would take longer than all others together.
         updates = {name: deb for name, deb in packages.updates.items() if name != "ca-certificates"}
-        from_security = packages.security_updates()
+        fixes = {updates[name].file for name in packages.security_updates() & updates.keys()}
 
         def offer(files: dict[str, Path]) -> None:
             for repo in (lab.repo, security):
-                repo.replace_all(file for name, file in files.items() if (name in from_security) == (repo is security))
+                repo.replace_all(file for file in files.values() if (file in fixes) == (repo is security))
                 repo.publish()
             each(nodes, lambda node: node.run("rebootctl", "check", timeout=TIMEOUT))
 
@@ -52,13 +60,13 @@ def scenario(lab: Lab) -> None:
         faulty = with_other_library(bad["redis-tools"], "/usr/bin/redis-check-rdb", LIBRARIES, lab.dir)
         offer(files_of(updates))
         busy(browser, url, nodes, updates)
-        for node in (second, third):
+        for node in nodes:
             install(node)
         offer(files_of(updates | bad) | {"redis-tools": faulty})
         broken(browser, url, nodes)
         second_bad_night(browser, url, nodes)
         offer(files_of(updates | fixed))
-        first.rebootctl("resume")
+        first.rebootctl("resume", check=False)
         for node in nodes:
             install(node)
         calm(browser, url, nodes)
@@ -69,7 +77,7 @@ def files_of(debs: dict[str, Deb]) -> dict[str, Path]:
 
 
 def wait_for_tonight(node: Node) -> None:
-    node.write("/etc/lockkeeper/conf.d/99-tonight.toml", 'packages.after_rollback = "halt"\n[[window]]\nstart = "03:00"\nlength = "2h"\n')
+    node.write("/etc/lockkeeper/conf.d/99-tonight.toml", '[[window]]\nstart = "03:00"\nlength = "2h"\n')
     node.script("rebootctl config check; systemctl restart lockkeeperd")
 
 
@@ -138,7 +146,7 @@ def broken(browser: Browser, url: str, nodes: list[Node]) -> None:
     said = terminal.without_colour(terminal.run(second, "apply --wait", TIMEOUT))
     assert "✗ failed, and rolled back" in said and re.search("│ .*error while loading", said), said
     each(nodes, lambda node: node.run("rebootctl", "check", timeout=TIMEOUT))
-    until("all have planned again", lambda: first.explain()["verdict"]["code"] == "window-closed", TIMEOUT, 1)
+    until("all have planned again", lambda: first.explain()["verdict"]["code"] == "quarantined", TIMEOUT, 1, first.explain)
     until("it is rolled back", lambda: totals(browser, url)[3] == 0 and "rolled back" in browser.texts(page.INCIDENTS)[0], 60, 1)
     shown = look(browser, url, second, "broken")
     assert [command for command in COMMANDS if shown[command].count("libjemalloc") > 1] == [], shown
@@ -150,6 +158,9 @@ def broken(browser: Browser, url: str, nodes: list[Node]) -> None:
     )
     assert len(browser.texts("#machines a[href='#incident-0']")) == len(nodes)
     assert first.rebootctl("status", "--brief").stdout.count("\n") == 1
+    assert totals(browser, url) == [3, 0, 0, 0, 0] and "needs you" not in browser.texts("main")[0], browser.texts("main")
+    browser.value(REPLACE_TEXT % json.dumps([first.script("uname -r").strip(), DEBIANS_KERNEL]))
+    browser.picture(page.PICTURES / "readme.png")
 
 
 def second_bad_night(browser: Browser, url: str, nodes: list[Node]) -> None:
