@@ -277,9 +277,10 @@ def cycle_paused(node: Node) -> Iterator[None]:
 def wait_until_paused(node: Node) -> None:
     """Waits until the cycle has reached the pause of `cycle_paused`.
 
-    The lock lists the node as a holder earlier, during the preflight check, when the cycle may still back out.
+    The node holds its slot earlier, and is draining earlier, but the cycle then still needs the lock, and may back out.
     """
-    until(f"the cycle of {node.name} is paused", lambda: node.phase() == "draining", seen=node.explain)
+    search = ["pgrep", "-f", "hooks.d/pre-apply/[p]ause"]
+    until(f"the cycle of {node.name} is paused", lambda: node.enter(*search, check=False).stdout, seen=node.explain)
 
 
 def each(nodes: Iterable[Node], action: Callable[[Node], T]) -> list[T]:
