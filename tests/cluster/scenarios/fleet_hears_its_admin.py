@@ -160,6 +160,9 @@ def one_is_replaced(lab: Lab, front: Node, first: Node, second: Node) -> None:
     first.script("DEBIAN_FRONTEND=noninteractive apt-get -qy remove lockkeeper")
     assert holders(lab) == [] and f"/nodes/{first.id}" not in lab.etcd.keys("/nodes/")
 
+    # The lock is out of reach in the first seconds of the shutdown.
+    route, unit = f"prohibit {front.address}", "systemd-run --quiet --remain-after-exit -p After=network.target"
+    third.script(f"ip route add {route}; {unit} -p 'ExecStop=/bin/sh -c \"sleep 8; ip route del {route}\"' true")
     third.stop()
     left = lab.etcd.keys("/")
     assert not [key for key in left if third.id in key and "/history/" not in key], left
