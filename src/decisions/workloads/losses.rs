@@ -23,7 +23,7 @@ pub struct Losses {
     failing: BTreeSet<String>,
     /// What a person has accepted during the current job.
     accepted: BTreeSet<String>,
-    /// What a person has accepted during the previous job, or since its end.
+    /// The failures that a person has accepted during the previous job, or since its end.
     accepted_before: BTreeSet<String>,
     /// The facts that have failed in any job, oldest first, so that they can be measured again.
     facts: Vec<BaselineFact>,
@@ -66,6 +66,12 @@ impl Losses {
         self.lost.extend(
             guests.filter(|name| self.accepted_before.contains(name)).map(|name| (name, now)),
         );
+    }
+
+    /// Returns the losses that [`Self::expect_accepted_guests`] has brought back.
+    #[must_use]
+    pub fn expected_again(&self) -> BTreeSet<String> {
+        &(&self.names() & &self.accepted_before) - &self.accepted
     }
 
     /// Forgets what is back, which is all but the `down`.

@@ -263,7 +263,12 @@ def accepted_guest_is_missed_after_a_rollback(host: Host) -> None:
     until("the reboot has failed", lambda: node.boot_id and node.status() and node.phase() == "failed", 240, 0.5)
     node.rebootctl("accept", "--reason", "to roll back")
     until("the machine is back in service", lambda: node.phase() == "steady", 30, 0.5, node.explain)
-    node.rebootctl("rollback", "--now", "--yes", "--wait", check=False)
+    # The previous version may ask for a reboot, which would end a command that waits.
+    last = node.state()["last"]
+    node.rebootctl("rollback", "--now", "--yes")
+    host.await_end(last, "rolled-back", 240)
+    done = node.rebootctl("wait", check=False)
+    assert done.returncode == 8 and "guest box (lxc) is gone" in done.stdout, done
     host.await_incident("guest box")
     node.script("lxc-start box")
     host.await_end_of_incident("guest box")

@@ -37,7 +37,7 @@ use super::{
     observe::{observe_with_stop_reasons, observe_workloads},
     programs, record_file,
     restore::workloads_to_start,
-    resurrected, users,
+    resurrected, still_down, users,
 };
 use crate::{
     baseline::{self, BaselineReport, BaselineViolation},
@@ -200,6 +200,10 @@ pub(crate) async fn verify_workloads_and_health_checks(
     };
     let lost = baseline.lost.iter().filter(|fact| !may_follow(fact)).map(BaselineFact::name);
     report.details.lost = lost.chain(unmounted.clone()).collect();
+    let guests = losses::load(context).expected_again();
+    if !guests.is_empty() {
+        report.details.lost.extend(still_down::find_down(context, &guests).await?);
+    }
     edited.retain(|name, _| report.details.workloads.contains(name));
     report.details.edited = edited.keys().cloned().collect();
     let edited = edited
