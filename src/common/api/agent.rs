@@ -9,8 +9,12 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     change::Change,
     cycle::{
-        command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
-        request::RequestStatus, state::LastCycle, verdict::Verdict,
+        command::RunCommandProgress,
+        explain::AgentExplanation,
+        progress::UpdateTaskProgress,
+        request::RequestStatus,
+        state::LastCycle,
+        verdict::{Verdict, VerdictCode},
     },
     lock::{
         change::SemaphoreChange,
@@ -105,6 +109,15 @@ impl AgentStatusDoc {
     #[must_use]
     pub fn shares_lock(&self) -> bool {
         !["off", "reboot"].contains(&self.strategy.as_str())
+    }
+
+    /// Returns why the machine is out of service between cycles, if it is.
+    #[must_use]
+    pub fn outage(&self) -> Option<&Verdict> {
+        self.also.iter().chain([&self.verdict]).find(|verdict| {
+            verdict.has_code(VerdictCode::FailedLater)
+                || verdict.has_code(VerdictCode::OutOfService)
+        })
     }
 }
 

@@ -129,6 +129,7 @@ def scenario(lab: Lab) -> None:
             dead_daemon_of_an_init_script_is_an_outage,
             crash_of_an_updated_init_script_is_rolled_back,
             wait_follows_a_cycle_that_nobody_has_requested,
+            wait_reports_the_loss_of_an_automatic_cycle,
             installation_keeps_the_machine_awake,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
@@ -581,6 +582,19 @@ def wait_follows_a_cycle_that_nobody_has_requested(server: Server) -> None:
     finally:
         node.script("systemd-run --quiet --on-active=2 --timer-property=AccuracySec=1 touch /run/lab-fail")
     assert node.rebootctl("wait", "--timeout", "2m", check=False).returncode == 7
+
+
+def wait_reports_the_loss_of_an_automatic_cycle(server: Server) -> None:
+    node = server.node
+    server.add_kernel(needs_reboot=False)
+    server.lab.publish()
+    node.rebootctl("apply", "--wait")
+    node.script(f"iptables -t nat -A {NAT}")
+    server.add_kernel(f"sleep 3; iptables -t nat -D {NAT}", needs_reboot=False)
+    server.offer()
+    until("the installation has begun", lambda: node.phase() == "applying", 60, 0.2, node.explain)
+    done = node.rebootctl("wait", "--timeout", "2m", check=False)
+    assert done.returncode == 8 and "nat 10.8.0.0/24" in done.stdout, done
 
 
 def installation_keeps_the_machine_awake(server: Server) -> None:

@@ -4,10 +4,7 @@
 use std::time::Duration;
 
 use lockkeeper_api::agent::{AgentStatusDoc, RequestProgressDoc};
-use lockkeeper_core::cycle::{
-    request::{RequestOutcome, RequestStatus},
-    verdict::{Verdict, VerdictCode},
-};
+use lockkeeper_core::cycle::request::{RequestOutcome, RequestStatus};
 use tokio::time::{Instant, sleep};
 
 use super::{connection, request::fetch_request_progress};
@@ -57,7 +54,7 @@ pub(super) async fn wait_until_healthy(limit: Duration, this_boot: bool) -> Resu
             Ok(status) => match health_in_phase(&status.phase) {
                 HealthImpliedByPhase::Healthy
                     if !(is_requested
-                        || find_outage(&status).is_some()
+                        || status.outage().is_some()
                         || (waits_for_requested_reboot && status.reboot_requested)) =>
                 {
                     return print_text("healthy\n");
@@ -82,14 +79,8 @@ fn has_request_failed(request: &RequestStatus) -> bool {
     }
 }
 
-fn find_outage(status: &AgentStatusDoc) -> Option<&Verdict> {
-    status.also.iter().chain([&status.verdict]).find(|verdict| {
-        verdict.has_code(VerdictCode::FailedLater) || verdict.has_code(VerdictCode::OutOfService)
-    })
-}
-
 fn not_healthy_error(status: &AgentStatusDoc) -> CliError {
-    let verdict = find_outage(status).unwrap_or(&status.verdict);
+    let verdict = status.outage().unwrap_or(&status.verdict);
     CliError::Failed(format!("{}: {}", status.phase, verdict.text)).on_one_line()
 }
 

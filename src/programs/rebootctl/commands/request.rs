@@ -181,6 +181,14 @@ async fn follow_request(
                 request: Some(status @ RequestStatus { outcome: Some(outcome), .. }),
                 ..
             }) => {
+                // Only a request's own outcome covers what its cycle has lost.
+                if matches!((&awaited, outcome), (Awaited::CycleAfter(_), RequestOutcome::Done))
+                    && let Some(outage) = fetch_local_agent_status().await?.outage()
+                {
+                    let (outcome, reason) = (RequestOutcome::Failed, outage.text.clone());
+                    let status = RequestStatus { outcome: Some(outcome), reason, ..status };
+                    return Ok(RequestReport::ended(outcome, &status));
+                }
                 return Ok(RequestReport::ended(outcome, &status));
             }
             Ok(doc) if !script.waits() && !doc.is_preparing => {
