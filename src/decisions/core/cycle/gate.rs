@@ -203,14 +203,11 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
     let delay = state.hold_off.as_ref().filter(|_| state.aborted_cycles > 0);
     let (outcome, reason) = match (&state.phase, delay) {
         _ if tracked.has_ended => (tracked.outcome, tracked.reason.clone()),
-        (Phase::Failed { reason, halted: true, .. }, _) if !will_roll_back(state, policy) => {
-            (Some(RequestOutcome::Failed), reason.clone())
-        }
         (Phase::Steady, Some(delay)) => (
             tracked.outcome.max(Some(RequestOutcome::Aborted)),
             delay.why.text.clone().and("; it will be tried again, unless you cancel it"),
         ),
-        _ => (None, Reason::default()),
+        _ => outcome_so_far(state, policy),
     };
     let NamedPackages { unmatched, versions, .. } = tracked.named.clone().unwrap_or_default();
     Some(RequestStatus {
@@ -230,13 +227,18 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
 #[must_use]
 pub fn cycle_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
     state.phase.job_holding_slot().filter(|job| job.run_command_caller().is_none())?;
-    Some(match &state.phase {
+    let (outcome, reason) = outcome_so_far(state, policy);
+    Some(RequestStatus { outcome, reason, ..RequestStatus::default() })
+}
+
+/// A cycle that is still under way has an outcome only if it has failed, and waits for a person.
+fn outcome_so_far(state: &State, policy: &Policy) -> (Option<RequestOutcome>, Reason) {
+    match &state.phase {
         Phase::Failed { reason, halted: true, .. } if !will_roll_back(state, policy) => {
-            let (outcome, reason) = (Some(RequestOutcome::Failed), reason.clone());
-            RequestStatus { outcome, reason, ..RequestStatus::default() }
+            (Some(RequestOutcome::Failed), reason.clone())
         }
-        _ => RequestStatus::default(),
-    })
+        _ => (None, Reason::default()),
+    }
 }
 
 /// Returns the packages that wait for a restart or a reboot, or `None` if that is unknown. A fix in
