@@ -148,6 +148,17 @@ impl ServiceMemory {
     }
 }
 
+/// Returns the states of the workloads `names`, which cannot be inspected because of `error`.
+pub fn unknown_statuses<'a>(
+    names: impl IntoIterator<Item = &'a String>,
+    error: &str,
+) -> WorkloadStatuses {
+    let unknown = |name: &String| {
+        (name.clone(), WorkloadStatus::Unsure(format!("{name} cannot be inspected: {error}")))
+    };
+    names.into_iter().map(unknown).collect()
+}
+
 /// Prefixes each name and message with the user's name, and limits their number.
 pub fn sanitize_user_statuses(
     user: &str,

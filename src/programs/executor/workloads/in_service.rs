@@ -15,7 +15,7 @@ use lockkeeper_workloads::{
     container::ContainerEngine,
     in_service::{
         ServiceMemory, WorkloadStatus, WorkloadStatuses, has_failed_on_new_machine,
-        status_of_container, status_of_unit,
+        status_of_container, status_of_unit, unknown_statuses,
     },
     unit::SystemdUnit,
 };
@@ -183,13 +183,9 @@ async fn observe_containers(
         }
         Ok::<_, containers::ContainerError>((!clients.is_empty()).then_some(conditions))
     };
-    observe.await.unwrap_or_else(|error| {
-        let why = format_error_chain(&error);
-        let unknown = |name: &String| {
-            (name.clone(), WorkloadStatus::Unsure(format!("{name} cannot be inspected: {why}")))
-        };
-        Some(expected().map(unknown).collect())
-    })
+    observe
+        .await
+        .unwrap_or_else(|error| Some(unknown_statuses(expected(), &format_error_chain(&error))))
 }
 
 async fn observe_probes(context: &ExecutorContext) -> WorkloadStatuses {

@@ -17,7 +17,7 @@ use lockkeeper_systemd::{
 };
 use lockkeeper_workloads::{
     container::ContainerEngine,
-    in_service::{ServiceMemory, WorkloadStatus, WorkloadStatuses, sanitize_user_statuses},
+    in_service::{ServiceMemory, WorkloadStatuses, sanitize_user_statuses, unknown_statuses},
     outlook::RebootOutlook,
     record::WorkloadRecord,
     risk::unwatched_container_warnings,
@@ -383,10 +383,7 @@ pub(super) async fn observe_all_users_workloads(
                 Ok(other) => describe_unexpected_helper_response(&other),
                 Err(why) => why,
             };
-        let unknown = |name: String| {
-            (name.clone(), WorkloadStatus::Unsure(format!("{name} cannot be inspected: {why}")))
-        };
-        own.expected.into_iter().map(unknown).collect()
+        unknown_statuses(&own.expected, &why)
     };
     let users =
         Vec::from_iter(users.values().filter(|user| matches_any_glob(&context.users, &user.name)));
