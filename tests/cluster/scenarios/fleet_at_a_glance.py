@@ -66,7 +66,6 @@ def scenario(lab: Lab) -> None:
         broken(browser, url, nodes)
         second_bad_night(browser, url, nodes)
         offer(files_of(updates | fixed))
-        first.rebootctl("resume", check=False)
         for node in nodes:
             install(node)
         calm(browser, url, nodes)

@@ -49,6 +49,14 @@ def install(node: Node, package: Path) -> None:
     node.script("dpkg -i /root/lockkeeper.deb; apt-mark hold lockkeeper")
 
 
+def switch(node: Node, package: Path) -> None:
+    """Like `install`. The other executor goes on for a moment, and would answer a check."""
+    old = set(node.processes("lockkeeper-executor.service"))
+    install(node, package)
+    until("the other executor has ended", lambda: old.isdisjoint(node.processes("lockkeeper-executor.service")))
+    until("the agent answers", node.status, 30)
+
+
 def upgrade(node: Node, package: Path) -> None:
     """The old executor outlives the upgrade, and lacks the newer methods. That is no outage."""
     call = "busctl call org.lockkeeper1.Executor /org/lockkeeper1/Executor org.lockkeeper1.Executor RebootEvidence"

@@ -12,20 +12,13 @@ from lab.fleet import Lab
 from lab.node import Node
 from lab.server import CYCLE_TIMEOUT, Server
 from lab.wait import until
-from soaks.fleet_with_a_release import BUILT, install, is_new
+from soaks.fleet_with_a_release import BUILT, install, is_new, switch
 
 
 def scenario(lab: Lab) -> None:
     [released] = BUILT.glob("43d63fe/lockkeeper_*.deb")
     single_machine(lab, released)
     hub(lab, released)
-
-
-def switch(node: Node, package: Path) -> None:
-    old = set(node.processes("lockkeeper-executor.service"))
-    install(node, package)
-    until("the other executor has ended", lambda: old.isdisjoint(node.processes("lockkeeper-executor.service")))
-    until("the agent answers", node.status, 30)
 
 
 def stored(node: Node) -> tuple[object, ...]:

@@ -11,7 +11,7 @@ from lab.disks import EXECUTOR_STATE
 from lab.fleet import Lab
 from lab.server import CYCLE_TIMEOUT, Server
 from lab.wait import until
-from soaks.fleet_with_a_release import BUILT, install
+from soaks.fleet_with_a_release import BUILT, install, switch
 
 DIGESTS = "/var/log/lab-digests"
 
@@ -27,14 +27,6 @@ def scenario(lab: Lab) -> None:
         lab.say(f"{case.__name__}: passed")
 
 
-def upgrade(server: Server) -> None:
-    """The old executor goes on for a moment, and would answer a check."""
-    node = server.node
-    old = set(node.processes("lockkeeper-executor.service"))
-    install(node, server.lab.deb)
-    until("the old executor has ended", lambda: old.isdisjoint(node.processes("lockkeeper-executor.service")))
-
-
 def staged_plan_is_installed(server: Server) -> None:
     node = server.node
 
@@ -44,7 +36,7 @@ def staged_plan_is_installed(server: Server) -> None:
     server.stage()
     staged = node.state()["staged"]
     assert copies(), "the release has recompressed nothing"
-    upgrade(server)
+    switch(node, server.lab.deb)
     server.stage()
     assert node.state()["staged"] == staged, "the plan was staged again"
     assert not copies(), copies()
@@ -62,7 +54,7 @@ def saved_rollback_works(server: Server) -> None:
     before = server.capture()
     server.update()
     updated = server.capture()
-    upgrade(server)
+    switch(node, server.lab.deb)
     of_lockkeeper = updated.differences()
     server.stage()
     last = node.state()["last"]
