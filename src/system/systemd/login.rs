@@ -56,9 +56,16 @@ impl Systemd {
         proxy.get_all(interface).await.map(DbusPropertyMap)
     }
 
-    /// Checks whether any program blocks a shutdown with an inhibitor lock. Needs no privileges.
+    /// Checks whether any program blocks a shutdown with an inhibitor lock, or a reboot would drop a scheduled
+    /// power-off. Needs no privileges.
     pub async fn check_inhibitors(&self) -> Evidence {
-        evidence_from_reasons(self.list_inhibitors().await.map(|rows| describe_inhibitors(&rows)))
+        let scheduled = read_scheduled_shutdown_file().unwrap_or_default();
+        let power_off = scheduled.lines().any(|line| matches!(line, "MODE=poweroff" | "MODE=halt"));
+        let power_off =
+            power_off.then(|| "a power-off is scheduled (`shutdown -c` cancels it)".to_owned());
+        let reasons =
+            |rows: Vec<_>| describe_inhibitors(&rows).into_iter().chain(power_off).collect();
+        evidence_from_reasons(self.list_inhibitors().await.map(reasons))
     }
 
     /// Keeps the machine from being suspended while the result lives. Returns `None` if logind does not allow that.

@@ -130,6 +130,7 @@ def scenario(lab: Lab) -> None:
             crash_of_an_updated_init_script_is_rolled_back,
             wait_follows_a_cycle_that_nobody_has_requested,
             wait_reports_the_loss_of_an_automatic_cycle,
+            scheduled_power_off_is_kept,
             installation_keeps_the_machine_awake,
             hidden_processes_are_no_all_clear,
             program_that_outlives_its_init_script_is_named,
@@ -595,6 +596,19 @@ def wait_reports_the_loss_of_an_automatic_cycle(server: Server) -> None:
     until("the installation has begun", lambda: node.phase() == "applying", 60, 0.2, node.explain)
     done = node.rebootctl("wait", "--timeout", "2m", check=False)
     assert done.returncode == 8 and "nat 10.8.0.0/24" in done.stdout, done
+
+
+def scheduled_power_off_is_kept(server: Server) -> None:
+    node = server.node
+    node.script("shutdown --no-wall --poweroff +600")
+    try:
+        server.add_kernel()
+        last = server.offer()
+        until("the update waits", lambda: "a power-off is scheduled" in status_text(node), 30, 0.5, node.explain)
+    finally:
+        node.script("shutdown --no-wall -c")
+    node.rebootctl("apply")
+    server.await_end(last)
 
 
 def installation_keeps_the_machine_awake(server: Server) -> None:
