@@ -162,7 +162,7 @@ impl AllowedPackages {
     }
 
     /// Returns the packages to which an earlier release has given a newer version than `release` has, as after a recall
-    /// without `--back-to`.
+    /// without `--back-to`, and those of the `journal`'s leftovers that are newer.
     #[must_use]
     pub fn versions_of_recalled_releases(
         &self,
@@ -179,7 +179,9 @@ impl AllowedPackages {
                     .any(|change| change.name == *name && change.to.as_deref() == Some(installed))
             };
             let from = &journal.installations.iter().rfind(has_brought)?.release;
-            (is_newer(&mismatch) && !only_goes_forward(name) && from < release).then(|| Leftover {
+            let is_recalled =
+                from < release || journal.leftovers.iter().any(|left| left.package == package);
+            (is_newer(&mismatch) && !only_goes_forward(name) && is_recalled).then(|| Leftover {
                 release: release.clone(),
                 package: package.to_owned(),
                 version: Some(installed.to_owned()),

@@ -162,6 +162,21 @@ async fn a_package_that_cannot_go_back_is_reported_until_it_has_changed() {
 }
 
 #[tokio::test]
+async fn a_recalled_version_is_still_reported_when_a_release_before_it_is_offered() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.0"), ("beta", "1.0")]).await;
+    fixture.publish_release("3.0.0", &[("alpha", "1.2"), ("beta", "1.0")]).await;
+    fixture.update().await;
+    fixture.node.apt_mark(&["hold", "alpha"]);
+    recall_second_release(&fixture).await;
+    let said = concern(&fixture.check().await.1, "release-recalled");
+    assert!(said.contains("alpha is not back at 1.0"), "{said}");
+    fixture.publish_release("2.0.0", &[("alpha", "1.0"), ("beta", "1.1")]).await;
+    let said = concern(&fixture.update().await, "release-recalled");
+    assert!(said.contains("alpha 1.2 from 3.0.0 stays"), "{said}");
+}
+
+#[tokio::test]
 async fn a_recalled_version_is_reported_until_a_later_release_has_a_newer_one() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.0")]).await;

@@ -33,10 +33,10 @@ pub(super) fn complete_plan(
     allowed.apply_plan(&mut afterwards, plan);
     let going_back = plan.map_or_default(|plan| describe_plan(allowed, plan, &afterwards));
     let journal = update_journal(layout, |journal| {
-        let had_leftovers = !journal.leftovers.is_empty();
-        journal.leftovers.retain(|left| left.release == source.version);
         if !allowed.requires_downgrade() {
-            if journal.leftovers.is_empty() && (had_leftovers || offer.runs_recalled_release()) {
+            let is_for_another =
+                journal.leftovers.first().map(|left| left.release != source.version);
+            if is_for_another.unwrap_or_else(|| offer.runs_recalled_release()) {
                 journal.leftovers =
                     allowed.versions_of_recalled_releases(&source.version, &afterwards, journal);
             }
