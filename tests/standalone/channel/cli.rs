@@ -164,6 +164,29 @@ async fn invalid_input_is_rejected_with_a_reason_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_file_that_is_no_image_gets_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    run_ok(dir.path(), &["init", "alpha"]).await;
+    for (version, magic, is_image) in
+        [("1.0.0", [0xE2, 0xE1, 0xF5, 0xE0], true), ("2.0.0", [7; 4], false)]
+    {
+        fs::write(dir.path().join("image"), [&[0; 1024][..], &magic].concat()).unwrap();
+        let add = [
+            "add",
+            version,
+            "--to",
+            "alpha",
+            "--image",
+            "image",
+            "--image-for",
+            "debian bookworm amd64",
+        ];
+        let said = super::cli::warnings_of(dir.path(), &add).await;
+        assert_eq!(said.contains("is no EROFS image"), !is_image, "{said}");
+    }
+}
+
+#[tokio::test]
 async fn image_is_published_mirrored_and_verified_with_its_release() {
     let dir = tempfile::tempdir().unwrap();
     let (channel_dir, www) = (dir.path(), dir.path().join("www"));

@@ -1,6 +1,6 @@
 //! `rebootctl channel add`: makes a release from sets of packages and an image.
 
-use std::path::Path;
+use std::{fs::File, os::unix::fs::FileExt as _, path::Path};
 
 use jiff::Timestamp;
 use lockkeeper_host::clock;
@@ -20,6 +20,9 @@ use super::{
     warnings::warn_about_new_release,
 };
 use crate::{error::CliError, output::print_text};
+
+const EROFS_MAGIC: u32 = 0xE0F5_E1E2;
+const EROFS_MAGIC_OFFSET: u64 = 1024;
 
 pub(super) async fn add_release_to_channel(
     dir: &Path,
@@ -53,6 +56,12 @@ pub(super) async fn add_release_to_channel(
         let image_version = args.image_version.unwrap_or_else(|| version.to_string());
         let set = find_or_add_release_set_for_image(&mut sets, args.image_for.as_deref()).await?;
         set.image = Some(publisher.put_system_image(file, &image_version)?);
+        if !is_erofs(file) {
+            eprintln!(
+                "warning: {} is no EROFS image, so every machine will refuse it",
+                file.display()
+            );
+        }
     }
     let mut release = Release::new(version.clone(), now, sets);
     release.notes = args.notes;
@@ -146,4 +155,10 @@ async fn load_release_sets(
         set.archives.extend(archives.iter().cloned());
     }
     Ok((sets, urls))
+}
+
+fn is_erofs(file: &Path) -> bool {
+    let mut magic = [0; 4];
+    File::open(file).and_then(|file| file.read_exact_at(&mut magic, EROFS_MAGIC_OFFSET)).is_ok()
+        && u32::from_le_bytes(magic) == EROFS_MAGIC
 }
