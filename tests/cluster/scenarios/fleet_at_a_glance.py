@@ -155,6 +155,7 @@ def broken(browser: Browser, url: str, nodes: list[Node]) -> None:
     assert (
         "error while loading shared libraries" in browser.texts("#attention pre")[0] and browser.texts("main")[0].count("libjemalloc") == 1
     )
+    assert browser.texts("#attention")[0].count(" more") <= 1, browser.texts("#attention")
     assert len(browser.texts("#machines a[href='#incident-0']")) == len(nodes)
     assert first.rebootctl("status", "--brief").stdout.count("\n") == 1
     assert totals(browser, url) == [3, 0, 0, 0, 0] and "needs you" not in browser.texts("main")[0], browser.texts("main")

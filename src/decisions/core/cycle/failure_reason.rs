@@ -59,6 +59,14 @@ pub fn join_failure_reasons(first: &Reason, link: &str, second: &Reason) -> Reas
 /// of the rest.
 #[must_use]
 pub fn join_sentences_within_limit(sentences: &[impl Borrow<str>], max_bytes: usize) -> String {
+    match fit_sentences(sentences, max_bytes) {
+        (text, 0) => text,
+        (text, more) => format!("{text}; and {more} more"),
+    }
+}
+
+/// Like [`join_sentences_within_limit`], but returns the count separately.
+pub(super) fn fit_sentences(sentences: &[impl Borrow<str>], max_bytes: usize) -> (String, usize) {
     let mut seen = std::collections::BTreeSet::new();
     let mut distinct =
         sentences.iter().map(Borrow::borrow).filter(|sentence| seen.insert(*sentence)).peekable();
@@ -67,10 +75,7 @@ pub fn join_sentences_within_limit(sentences: &[impl Borrow<str>], max_bytes: us
     while let Some(next) = distinct.next_if(|next| text.len() + 2 + next.len() <= room) {
         text = format!("{text}; {next}");
     }
-    match distinct.count() {
-        0 => text,
-        more => format!("{text}; and {more} more"),
-    }
+    (text, distinct.count())
 }
 
 /// Like [`join_sentences_within_limit`].

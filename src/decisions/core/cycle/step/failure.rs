@@ -333,13 +333,10 @@ fn unchanged_workloads(job: &Job, report: &HealthReport) -> Vec<String> {
 /// Builds the reason for a failed health verification: the kernel on trial, the first failures,
 /// their links to the update, the command that shows the first unit's log, and the `conclusion`.
 fn health_failure_reason(report: &HealthReport, conclusion: &str) -> Reason {
-    let ties = (!report.suspect_packages.is_empty()).then(|| {
-        failure_reason::join_sentences_within_limit(
-            &report.suspect_packages,
-            MAX_UPDATE_EVIDENCE_BYTES,
-        )
-    });
-    let mut end = Reason::from(ties.map_or_default(|ties| format!("; {ties}")));
+    // A count of these would read like a second count of the failures.
+    let (ties, _) =
+        failure_reason::fit_sentences(&report.suspect_packages, MAX_UPDATE_EVIDENCE_BYTES);
+    let mut end = Reason::from(if ties.is_empty() { ties } else { format!("; {ties}") });
     if let Some(unit) = report.missing_units().next() {
         end = end.with_log(format!("journalctl -u {unit}"));
     }
