@@ -1,9 +1,11 @@
 //! Finds the cause of apt errors that do not name one: a signing key that the user `_apt` cannot
-//! read, or a repository that is listed in two sources files.
+//! read, a repository that is listed in two sources files, or a proxy that only logins have.
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lockkeeper_host::{layout::SystemPathLayout, node, readable};
+use lockkeeper_host::{
+    config_lines::read_lines_without_comments, layout::SystemPathLayout, node, readable,
+};
 
 use super::{AptError, index_targets, program, source_entries};
 
@@ -15,6 +17,12 @@ const MISSING_KEY_MESSAGES: [&str; 5] = [
     "Failed to parse keyring",
     "No good signature",
 ];
+const UNREACHABLE_MESSAGES: [&str; 4] = [
+    "Cannot initiate the connection",
+    "Could not connect",
+    "Could not resolve",
+    "failure resolving",
+];
 
 /// Returns one sentence for each fixable cause of the apt errors in `stderr`.
 pub(super) async fn hints_for_apt_errors(layout: &SystemPathLayout, stderr: &str) -> Vec<String> {
@@ -22,10 +30,21 @@ pub(super) async fn hints_for_apt_errors(layout: &SystemPathLayout, stderr: &str
         unreadable_key_hints(layout).await
     } else if let Some(uri) = parse_conflicting_source(stderr) {
         duplicate_source_hints(layout, uri, stderr).await
+    } else if UNREACHABLE_MESSAGES.iter().any(|words| stderr.contains(words)) {
+        Ok(Vec::from_iter(login_proxy_hint(layout)))
     } else {
         return Vec::new();
     };
     found.unwrap_or_default()
+}
+
+/// Only logins get the variables of this file, so apt may work in an administrator's shell and not in a service.
+fn login_proxy_hint(layout: &SystemPathLayout) -> Option<String> {
+    let lines = read_lines_without_comments(&layout.path_under_root(""), &["etc/environment"]);
+    let is_proxy =
+        |line: &String| ["http_proxy=", "https_proxy="].iter().any(|name| line.contains(name));
+    let hint = "the proxy in /etc/environment is not used: if it is needed, set Acquire::http::Proxy in apt.conf.d";
+    lines.iter().any(is_proxy).then(|| hint.to_owned())
 }
 
 /// Returns a hint for each keyring that is unreadable for `_apt`, the user that apt verifies

@@ -106,6 +106,15 @@ impl DebianHost {
 }
 
 #[tokio::test]
+async fn a_proxy_that_only_logins_have_is_named_when_a_source_fails() {
+    let host = DebianHost::new();
+    host.system.write("etc/apt/sources.list.d/debian.list", "deb http://127.0.0.1:9 ./\n");
+    host.system.write("etc/environment", "http_proxy=http://127.0.0.1:3128\n");
+    let error = host.changes_and_warnings().await.1.concat();
+    assert!(error.contains("the proxy in /etc/environment is not used"), "{error}");
+}
+
+#[tokio::test]
 async fn apt_update_hooks_that_write_elsewhere_do_not_affect_a_check() {
     let host = DebianHost::new();
     for hook in ["Post-Invoke", "Post-Invoke-Success", "Pre-Invoke"] {
