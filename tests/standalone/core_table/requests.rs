@@ -161,6 +161,23 @@ fn a_request_ends_with_the_outcome_of_its_cycle() {
 }
 
 #[test]
+fn a_request_fails_if_its_cycle_has_lost_something() {
+    let mut report = HealthReport::default();
+    report.details.lost.insert("guest box (lxc)".to_owned());
+    let rollback = Event::RollBack(rollback_request(plan(2).id, true));
+    for (state, request) in [
+        (staged_state(now(NOON, 1000)), Event::Admin(AdminRequest::Apply)),
+        (idle_state(now(NOON, 1000)), rollback),
+    ] {
+        let mut agent = Agent::new(state);
+        agent.handle(request);
+        agent.run_cycle("verifying", &EffectOutcome::Verified(report.clone()));
+        assert_eq!(agent.state.phase.name(), "steady");
+        assert_eq!(agent.outcome(), Some(RequestOutcome::Failed));
+    }
+}
+
+#[test]
 fn a_later_cycle_does_not_hide_a_rollback_and_a_denied_update_is_not_nothing_to_do() {
     let mut agent = Agent::new(idle_state(now(NOON, 1000)));
     agent.install(&[]);

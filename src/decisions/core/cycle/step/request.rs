@@ -340,11 +340,15 @@ impl StateMachine<'_> {
         }
     }
 
+    /// Returns whether the request is for the rollback of a failed update.
+    pub(super) fn wants_rollback(&self) -> bool {
+        self.state.tracked_request.as_ref().is_some_and(|request| request.wants_rollback)
+    }
+
     /// Notes how a cycle has ended that a request may have been waiting for.
     pub(super) fn note_cycle_for_request(&mut self, job: &Job, ended: CycleOutcome) {
         let failure = job.first_failure().map_or_default(|first| first.reason.clone());
-        let wants_rollback =
-            self.state.tracked_request.as_ref().is_some_and(|open| open.wants_rollback);
+        let wants_rollback = self.wants_rollback();
         match ended {
             CycleOutcome::Aborted => return,
             _ if job.run_command_caller().is_some() => return,
