@@ -37,6 +37,8 @@ pub(super) struct RestoreProgress {
     pub(super) down: BTreeSet<String>,
     /// When the first restore pass over all workloads finished.
     pub(super) restored_at: Option<Timestamp>,
+    /// When the newest of the recorded file systems was mounted, as of the last health check.
+    pub(super) newest_mount: Option<Timestamp>,
     /// The plan that has been rolled back in this cycle and this boot.
     pub(super) rollback: Option<PlanId>,
     /// The main process of each service when that rollback began.

@@ -51,6 +51,7 @@ def scenario(lab: Lab) -> None:
     server.run(
         late_disk,
         late_disk_by_other_paths,
+        disk_that_comes_during_the_health_check,
         disk_that_comes_after_the_stop,
         late_disk_of_a_service,
         missing_disk,
@@ -112,6 +113,18 @@ def late_disk_by_other_paths(server: SingleServer) -> None:
             assert node.run("docker", "exec", name, "/bin/busybox", "cat", f"{data}/db", check=False).stdout == "real\n", name
     finally:
         node.script(f"docker rm --force {' '.join(ways)}; : > /etc/lab-disk")
+
+
+def disk_that_comes_during_the_health_check(server: SingleServer) -> None:
+    """A container that has only the parent directory is not stopped meanwhile."""
+    node, verifies = server.node, "journalctl -b -u lockkeeperd | grep -q verifying"
+    node.script("docker run --detach --name parent --restart always --network none -v /mnt:/m web /bin/idle")
+    try:
+        server.add_kernel(f"echo 'until {verifies}; do sleep 0.1; done' > /etc/lab-disk")
+        server.update()
+        assert node.run("docker", "exec", "parent", "/bin/busybox", "cat", "/m/usb/photos/db", check=False).stdout == "real\n"
+    finally:
+        node.script("docker rm --force parent; : > /etc/lab-disk")
 
 
 def disk_that_comes_after_the_stop(server: SingleServer) -> None:

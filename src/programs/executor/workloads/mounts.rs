@@ -46,6 +46,22 @@ pub(super) async fn restart_covered_services(
     stale::restart_where_allowed(context, &names, StaleRestartMode::Auto, why).await
 }
 
+/// Restarts the services and containers that lack a file system which has come since the last call. It may come at
+/// any moment of the restore or of the health check.
+pub(super) async fn follow_new_mounts(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
+    let mounts = context.systemd.read_units(&record.mount_unit_names()).await?.into_values();
+    let newest =
+        mounts.filter(|mount| mount.active == "active").filter_map(|mount| mount.since).max();
+    let known = std::mem::replace(&mut context.lock_restore_progress().newest_mount, newest);
+    if newest > known.max(Some(record.taken)) {
+        let record = context.apply_restore_exemptions(record).await;
+        settle_mounts(context, &record).await;
+        restart_covered_services(context, &record).await?;
+    }
+    Ok(())
+}
+
 /// Stops or restarts such containers; those of a user are only restarted. Errors are only logged.
 pub(super) async fn settle_mounts(context: &ExecutorContext, record: &WorkloadRecord) {
     if let Err(error) = settle(context, record).await {

@@ -106,6 +106,9 @@ pub async fn retry_workload_restore(
     if let Err(error) = after_rollback::restart_unhealthy_once(context).await {
         warn!("{}", format_error_chain(&error));
     }
+    if let Err(error) = mounts::follow_new_mounts(context).await {
+        warn!("{}", format_error_chain(&error));
+    }
     let down = context.lock_restore_progress().down.clone();
     if down.is_empty() {
         return Ok(Vec::new());
