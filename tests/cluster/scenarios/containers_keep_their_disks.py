@@ -173,16 +173,18 @@ def missing_disk_of_a_service(server: SingleServer) -> None:
 
 def disk_that_comes_between_cycles(server: SingleServer) -> None:
     node = server.node
-    node.script("systemctl stop mnt-usb.mount; docker run --detach --name early --restart always -v /mnt/usb/photos:/data web /bin/idle")
-    try:
-        node.look()
-        node.script("systemctl start mnt-usb.mount")
-        node.look()
-        until("the status names it", lambda: "needs a restart with /mnt/usb/photos" in status_text(node), 10, 1, lambda: status_text(node))
-        node.script("docker restart --time 0 early")
-        server.await_end_of_incident("Out of service")
-    finally:
-        node.script("docker rm --force early")
+    for source, lacking in (("/mnt/usb/photos", "/mnt/usb/photos"), ("/mnt", "/mnt/usb")):
+        node.script(f"systemctl stop mnt-usb.mount; docker run --detach --name early --restart always -v {source}:/data web /bin/idle")
+        try:
+            node.look()
+            node.script("systemctl start mnt-usb.mount")
+            node.look()
+            text = f"needs a restart with {lacking}"
+            until("the status names it", lambda text=text: text in status_text(node), 10, 1, lambda: status_text(node))
+            node.script("docker restart --time 0 early")
+            server.await_end_of_incident("Out of service")
+        finally:
+            node.script("docker rm --force early")
 
 
 def disk_that_goes_before_the_reboot(server: SingleServer) -> None:
