@@ -181,7 +181,7 @@ async fn a_file_that_is_no_image_gets_a_warning() {
             "--image-for",
             "debian bookworm amd64",
         ];
-        let said = super::cli::warnings_of(dir.path(), &add).await;
+        let said = warnings_of(dir.path(), &add).await;
         assert_eq!(said.contains("is no EROFS image"), !is_image, "{said}");
     }
 }

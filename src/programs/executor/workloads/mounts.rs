@@ -36,9 +36,6 @@ pub(super) async fn restart_covered_services(
     record: &WorkloadRecord,
 ) -> Result<(), WorkloadError> {
     let mounts = context.systemd.read_units(&record.mount_unit_names()).await?;
-    if mounts.values().all(|mount| mount.since <= Some(record.taken)) {
-        return Ok(());
-    }
     let names = Vec::from_iter(lasting_services(record).map(|unit| unit.name.clone()));
     let mut services = context.systemd.read_units(&names).await?;
     services.retain(|_, unit| uses_directory(unit.main_pid, &record.mounts_after(unit, &mounts)));
@@ -46,15 +43,22 @@ pub(super) async fn restart_covered_services(
     stale::restart_where_allowed(context, &names, StaleRestartMode::Auto, why).await
 }
 
-/// Restarts the services and containers that lack a file system which has come since the last call. It may come at
-/// any moment of the restore or of the health check.
-pub(super) async fn follow_new_mounts(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
+/// Returns whether a file system of `record` has been mounted since the last call, and since the record was taken.
+pub(super) async fn note_new_mounts(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<bool, WorkloadError> {
     let mounts = context.systemd.read_units(&record.mount_unit_names()).await?.into_values();
     let newest =
         mounts.filter(|mount| mount.active == "active").filter_map(|mount| mount.since).max();
     let known = std::mem::replace(&mut context.lock_restore_progress().newest_mount, newest);
-    if newest > known.max(Some(record.taken)) {
+    Ok(newest > known.max(Some(record.taken)))
+}
+
+/// Restarts the services and containers that lack a file system which has come since the restore has looked.
+pub(super) async fn follow_new_mounts(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
+    if note_new_mounts(context, &record).await? {
         let record = context.apply_restore_exemptions(record).await;
         settle_mounts(context, &record).await;
         restart_covered_services(context, &record).await?;

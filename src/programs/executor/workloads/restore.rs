@@ -87,7 +87,9 @@ pub async fn restore_workloads(
             started.extend(restore_recorded_workloads(context, &now, Duration::ZERO).await?);
         }
     }
-    mounts::restart_covered_services(context, &record).await?;
+    if mounts::note_new_mounts(context, &record).await? {
+        mounts::restart_covered_services(context, &record).await?;
+    }
     if !record.containers.is_empty() {
         restart_containers_with_replaced_sockets(context, &record).await;
         // The restore may have brought mounts back.
