@@ -28,6 +28,7 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
+    packages::kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
     reboot::reboot_kind,
     time::MonotonicTime,
 };
@@ -754,10 +755,23 @@ fn apply_after_a_failed_download_names_it() {
 }
 
 #[test]
-fn the_notes_of_a_rollback_end_with_the_next_good_update() {
-    for (installed, are_kept) in [(Some(plan(0).id), false), (None, true)] {
+fn the_notes_of_a_rollback_end_with_a_good_update_that_skips_no_bad_version() {
+    let kept = |code| KeptBackPackage {
+        name: "web".into(),
+        arch: "all".into(),
+        installed: Some("1.0".into()),
+        version: "2.0".into(),
+        why: KeepBackReason::new(code, "it stays"),
+        security: false,
+    };
+    for (installed, kept_back, are_kept) in [
+        (Some(plan(0).id), KeepBackCode::NotRequested, false),
+        (Some(plan(0).id), KeepBackCode::Quarantined, true),
+        (None, KeepBackCode::NotRequested, true),
+    ] {
         let phase = Phase::Releasing { job: job(installed), ended: CycleOutcome::Done };
         let mut state = with_running_effect(idle_state(now(NIGHT, 0)), phase);
+        state.preparation.kept_back = vec![kept(kept_back)];
         state.rollback_notes = Some(Verdict::new(VerdictCode::RollbackNotes, "web fails"));
         let released = done(EffectId(7), EffectOutcome::Released);
         let after = step(&state, &policy("web-1"), now(NIGHT, 1000), released).state;

@@ -475,7 +475,8 @@ verdict_codes! {
     ScriptStalled: ScriptStalled = "script-stalled", Urgent, "script stalled",
         run("To see what the script waits for", "systemctl status 'lockkeeper-*'");
     /// Notes of the last rollback, such as a file that stays because it was changed after the
-    /// update. This is shown for a week. The journal of `lockkeeper-executor` has the whole list.
+    /// update. This is shown for a week, or until a good update leaves no package quarantined. The
+    /// journal of `lockkeeper-executor` has the whole list.
     RollbackNotes = "rollback-notes", Normal, "rollback notes";
     /// The update has failed here, or the machine is not healthy after a reboot. The machine keeps
     /// its slot, and the group is halted, until you repair the machine or [accept it as it

@@ -284,7 +284,7 @@ fn last_cycle_verdict(state: &State) -> Option<Verdict> {
     Some(Verdict::new(VerdictCode::Accepted, text).with_start_time(accepted.at))
 }
 
-/// Returns the notes of the last rollback. They are shown for a week, or until the next update.
+/// Returns the notes of the last rollback. They are shown for a week at most.
 fn recent_rollback_notes(state: &State, now: Now) -> Option<Verdict> {
     let is_recent = |since| now.wall.duration_since(since).as_hours() < 7 * 24;
     state.rollback_notes.clone().filter(|notes| notes.since.is_some_and(is_recent))

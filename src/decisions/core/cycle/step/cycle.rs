@@ -504,12 +504,15 @@ impl StateMachine<'_> {
             // A refused rollback request concerned an earlier update, and is now obsolete.
             self.state.rollback.take_if(|request| !request.is_pending());
         }
-        if job.system_plan().is_some() && !job.is_rollback() && job.failure.is_none() {
-            // They describe the machine as it was before this update.
+        let kept_back = &self.state.preparation.kept_back;
+        let keeps_back = |code| kept_back.iter().any(|kept| kept.why.code == code);
+        let has_updated =
+            job.system_plan().is_some() && !job.is_rollback() && job.failure.is_none();
+        if has_updated && !keeps_back(KeepBackCode::Quarantined) {
+            // What was rolled back has been replaced, so they describe it no longer.
             self.state.rollback_notes = None;
         }
-        let mut kept_back = self.state.preparation.kept_back.iter();
-        let has_more = kept_back.any(|kept| kept.why.code == KeepBackCode::NotRequested);
+        let has_more = keeps_back(KeepBackCode::NotRequested);
         if job.plan.is_some() && (has_more || !self.state.quarantine.is_empty()) {
             // Plan the rest, or find that a newer version has ended an entry of the quarantine.
             self.state.preparation.requested = true;
