@@ -38,7 +38,7 @@ impl<'a> Catalog<'a> {
     }
 
     /// Returns the sources that `release` has in a newer version than `base`. A package that `base` lacks is
-    /// compared with the machines of `followers`.
+    /// compared with the machines of `followers`. A rebuild of a source that `base` has goes by its binary packages.
     pub(crate) fn changed_sources(
         &self,
         release: &Version,
@@ -50,12 +50,11 @@ impl<'a> Catalog<'a> {
         let (installed, untouched) = (installed_packages(followers), installed_packages(&behind));
         let mut changed = BTreeSet::new();
         for (system, set) in self.releases.get(release).into_iter().flatten() {
-            let old = base.and_then(|base| self.releases.get(base)?.get(system));
-            let old: BTreeMap<_, _> = old
-                .into_iter()
-                .flatten()
-                .map(|entry| ((entry.name, entry.arch), entry.version))
-                .collect();
+            let old =
+                base.and_then(|base| self.releases.get(base)?.get(system)).into_iter().flatten();
+            let good: BTreeSet<_> = old.clone().map(IndexEntry::source).collect();
+            let old: BTreeMap<_, _> =
+                old.map(|entry| ((entry.name, entry.arch), entry.version)).collect();
             let differs = |entry: &&IndexEntry<'_>| {
                 // A version that has come back is the one that the machines have always had.
                 let is_older = |old| compare_deb_versions(entry.version, old).is_gt();
@@ -66,10 +65,14 @@ impl<'a> Catalog<'a> {
                 let lowest = installed.get(system).and_then(|all| *all.get(&key)?);
                 // If only machines with the release have the package, it may have come with that.
                 let is_unknown = !old.is_empty()
+                    && !good.contains(&entry.source())
                     && untouched.get(system).is_none_or(|all| !all.contains_key(&key));
                 is_unknown || lowest.is_some_and(is_older)
             };
-            changed.extend(set.iter().filter(differs).map(IndexEntry::source));
+            let name = |entry: &IndexEntry<'_>| {
+                if good.contains(&entry.source()) { entry.binary() } else { entry.source() }
+            };
+            changed.extend(set.iter().filter(differs).map(name));
         }
         changed
     }

@@ -238,12 +238,10 @@ impl World {
         self.waits.extend(report.problems.iter().map(|text| format!("problem: {text}")));
         if blame.is_news(&proposal, catalog.releases.last_key_value(), state) {
             let mark = |entry: &IndexEntry<'_>| {
-                format!(
-                    "{}={}{}",
-                    entry.name,
-                    entry.version,
-                    if entry.is_security { "!" } else { "" }
-                )
+                let source =
+                    entry.field("Source").map_or_default(|name| format!(";Source: {name}"));
+                let security = if entry.is_security { "!" } else { "" };
+                format!("{}={}{source}{security}", entry.name, entry.version)
             };
             let version = catalog.next_version(now);
             self.releases.insert(version.clone(), index(proposal.sets[&system].iter().map(mark)));
@@ -483,6 +481,25 @@ fn a_recalled_version_stays_out_although_no_earlier_release_has_its_package() {
         world.pass(200);
         assert_eq!(world.updated(2), "a=2", "{machines:?}");
         world.assert_says("problem: left out: z 2: 2027.1.1 was recalled");
+    }
+}
+
+#[test]
+fn a_recall_does_not_blame_a_source_that_the_good_release_has_too() {
+    // A further package of the source a, and a rebuild of it.
+    for (name, version, expected) in
+        [("z", "1;Source: a", "b 2"), ("a", "1+b1;Source: a (1)", "a 1+b1, b 2")]
+    {
+        let mut world = World::new();
+        world.machines[0].installed.insert(name.to_owned(), "1".to_owned());
+        world.archive.insert(name.to_owned(), version.to_owned());
+        world.offer("b=2");
+        world.pass(2);
+        let (good, bad) = (Version::new(2027, 1, 0), Version::new(2027, 1, 1));
+        world.listings[0].recall_release(&bad, "slow", Some(&good), world.now).unwrap();
+        world.pass(1);
+        assert_eq!(world.state.failed.get(&good), None, "{name}");
+        world.assert_says(&format!("problem: left out: {expected}: 2027.1.1 was recalled"));
     }
 }
 
