@@ -138,6 +138,7 @@ impl OpenCycle {
             out_of_service_secs: None,
             outcome: LoggedOutcome::Running,
             reason: Reason::default(),
+            lost: None,
             undone: None,
         };
         entry.sort_packages();
@@ -152,6 +153,7 @@ impl OpenCycle {
 
     fn update(&mut self, state: &State, job: &Job) {
         self.entry.rebooted |= state.boot_id != self.boot;
+        self.entry.lost = job.lost.as_ref().map(|name| text::sanitize_and_truncate_line(name, 200));
         self.is_incomplete |=
             matches!(state.phase, Phase::Failed { cause: FailureCause::Apply, .. });
         self.is_confirmed =

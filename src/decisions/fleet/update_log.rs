@@ -46,6 +46,9 @@ pub struct UpdateLogEntry {
     pub outcome: LoggedOutcome,
     /// Why the cycle failed, and what its rollback has left. Empty otherwise.
     pub reason: Reason,
+    /// A workload, mount or port that was missing at the cycle's end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<String>,
     /// When a later cycle rolled this update back. [`Rollbacks`] sets it when the log is read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<Timestamp>,

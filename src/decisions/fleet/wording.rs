@@ -125,21 +125,26 @@ impl FleetMachine {
     }
 }
 
-impl LoggedOutcome {
+impl UpdateLogEntry {
+    /// Says how the cycle has ended.
     #[must_use]
-    pub const fn label(self) -> (Tone, &'static str) {
-        match self {
-            Self::Running => (Tone::Plain, "under way"),
-            Self::Done => (Tone::Good, "healthy"),
-            Self::RolledBack => (Tone::Warning, "rolled back"),
-            Self::Failed => (Tone::Bad, "failed"),
-            Self::Accepted => (Tone::Warning, "failed, accepted"),
-            Self::Aborted => (Tone::Plain, "aborted"),
+    pub const fn label(&self) -> (Tone, &'static str) {
+        match self.outcome {
+            LoggedOutcome::Running => (Tone::Plain, "under way"),
+            LoggedOutcome::Done if self.lost.is_some() => (Tone::Warning, "done, with a loss"),
+            LoggedOutcome::Done => (Tone::Good, "healthy"),
+            LoggedOutcome::RolledBack => (Tone::Warning, "rolled back"),
+            LoggedOutcome::Failed => (Tone::Bad, "failed"),
+            LoggedOutcome::Accepted => (Tone::Warning, "failed, accepted"),
+            LoggedOutcome::Aborted => (Tone::Plain, "aborted"),
         }
     }
-}
 
-impl UpdateLogEntry {
+    #[must_use]
+    pub fn describe_loss(&self) -> Option<String> {
+        self.lost.as_ref().map(|name| format!("Missing afterwards: {name}"))
+    }
+
     /// Says what the cycle has changed: `12 packages, 3 for security, rebooted`.
     #[must_use]
     pub fn headline(&self) -> String {

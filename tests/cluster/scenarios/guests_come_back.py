@@ -269,6 +269,7 @@ def accepted_guest_is_missed_after_a_rollback(host: Host) -> None:
     host.await_end(last, "rolled-back", 240)
     done = node.rebootctl("wait", check=False)
     assert done.returncode == 8 and "guest box (lxc) is gone" in done.stdout, done
+    assert "lost: guest box (lxc)" in node.rebootctl("log").stdout
     host.await_incident("guest box")
     node.script("lxc-start box")
     host.await_end_of_incident("guest box")

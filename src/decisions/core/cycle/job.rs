@@ -49,6 +49,8 @@ pub struct Job {
     pub recovers_from: Option<Box<FailedCycle>>,
     /// Says which data the plan converts, if any. Only an administrator can then roll it back.
     pub converts: Option<String>,
+    /// Names something that was still missing when the health check had ended.
+    pub lost: Option<String>,
 }
 
 /// The kind of work that a cycle does while the machine is out of service.

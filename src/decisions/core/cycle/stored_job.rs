@@ -58,6 +58,8 @@ struct StoredJob {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     converts: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    lost: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     containers: Option<StoredContainedJob>,
 }
 
@@ -146,6 +148,7 @@ impl From<StoredJob> for Job {
             accepted: stored.accepted,
             recovers_from: stored.cures,
             converts: stored.converts,
+            lost: stored.lost,
             ..base
         }
     }
@@ -198,6 +201,7 @@ impl From<Job> for StoredJob {
             failed_kernel_boot: kernel_boot,
             blame,
             converts: job.converts,
+            lost: job.lost,
         }
     }
 }

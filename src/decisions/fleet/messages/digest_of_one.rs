@@ -156,11 +156,7 @@ impl Digest {
                 (
                     LoggedOutcome::Failed | LoggedOutcome::Accepted | LoggedOutcome::RolledBack,
                     _,
-                ) => Some(format!(
-                    "{what}: {} ({})",
-                    entry.outcome.label().1,
-                    entry.reason.summary()
-                )),
+                ) => Some(format!("{what}: {} ({})", entry.label().1, entry.reason.summary())),
                 _ => None,
             }
         };

@@ -98,7 +98,7 @@ impl<'a> Timeline<'a> {
         for row in self.rows.iter_mut().filter(|row| row.log == Some(id)) {
             let expected = row.turns.pop();
             for entry in entries.iter().rev() {
-                let (tone, outcome) = entry.outcome.label();
+                let (tone, outcome) = entry.label();
                 let Some(ended) = entry.ended.or((tone == Tone::Bad).then_some(frame.now)) else {
                     continue;
                 };

@@ -76,7 +76,10 @@ fn format_update_log(entries: &[UpdateLogEntry]) -> String {
         let head = format!("{}  {}: {}", entry.began, entry.outcome.name(), entry.describe());
         let reason = (!entry.reason.is_empty()).then(|| format!("reason: {}", entry.reason));
         let _ = writeln!(text, "{}", sanitize_to_one_line(&head));
-        for line in reason.into_iter().chain(entry.packages.iter().map(LoggedPackage::describe)) {
+        let lost = entry.lost.as_ref().map(|name| format!("lost: {name}"));
+        for line in
+            reason.into_iter().chain(lost).chain(entry.packages.iter().map(LoggedPackage::describe))
+        {
             let _ = writeln!(text, "  {}", sanitize_to_one_line(&line));
         }
     }

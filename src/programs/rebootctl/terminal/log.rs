@@ -24,7 +24,7 @@ impl Screen {
             return self.headline("", Tone::Plain, "There is no update to list");
         };
         let rows = entries.iter().rev().map(|(number, entry)| {
-            let (tone, outcome) = entry.outcome.label();
+            let (tone, outcome) = entry.label();
             let down = (DIM, time_out_of_service(entry).unwrap_or_default());
             vec![
                 plain(number.to_string()),
@@ -45,9 +45,12 @@ impl Screen {
     }
 
     fn update_log_entry(&mut self, entry: &UpdateLogEntry) {
-        let (tone, outcome) = entry.outcome.label();
+        let (tone, outcome) = entry.label();
         self.headline(&self.time(entry.began), tone, &format!("{}, {outcome}", entry.headline()));
         self.sentence(&entry.reason);
+        if let Some(loss) = entry.describe_loss() {
+            self.paragraph(PLAIN, &loss);
+        }
         if let Some(down) = time_out_of_service(entry) {
             self.paragraph(DIM, &format!("Out of service for {down}."));
         }

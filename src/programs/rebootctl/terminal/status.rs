@@ -158,7 +158,7 @@ impl Screen {
         }
         self.next_turn(own);
         if let Some(last) = last_update {
-            let (tone, outcome) = last.outcome.label();
+            let (tone, outcome) = last.label();
             let tone = if tone == Tone::Good { Tone::Plain } else { tone };
             self.field(
                 "Last",

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use lockkeeper_core::{
     change::Change,
     cycle::{
-        state::{CycleOutcome, CycleStartDelay, FailureCause, Phase, State},
+        state::{CycleOutcome, CycleStartDelay, FailureCause, Job, Phase, State},
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
@@ -143,6 +143,9 @@ fn record_cycle(phases: &str, ended: CycleOutcome, hours: i64) -> Option<UpdateL
                 halted: true,
                 healthy_since: None,
             },
+            "lost" => {
+                Phase::Confirming { job: Job { lost: Some("program app".to_owned()), ..job } }
+            }
             "refused" => {
                 let why = Verdict::new(VerdictCode::ApplyRefused, "apt is busy");
                 state.hold_off = Some(CycleStartDelay { until: now(NOON, 30_000).mono, why });
@@ -189,6 +192,17 @@ fn each_cycle_that_changes_the_machine_is_logged_with_its_outcome() {
 
     let aborted = record_cycle("draining applying refused", CycleOutcome::Aborted, 2).unwrap();
     assert_eq!((aborted.outcome, &*aborted.reason), (LoggedOutcome::Aborted, "apt is busy"));
+}
+
+#[test]
+fn a_cycle_that_has_lost_something_is_not_logged_as_healthy() {
+    let entry = record_cycle("applying lost", CycleOutcome::Done, 2).unwrap();
+    assert_eq!(
+        (entry.label().1, entry.describe_loss().as_deref()),
+        ("done, with a loss", Some("Missing afterwards: program app"))
+    );
+    // The update stays, and so its fixes count.
+    assert!(entry.time_to_patch_secs().is_some());
 }
 
 #[test]

@@ -174,10 +174,11 @@ impl StateMachine<'_> {
 
     /// Has the suspects of `job` judged, now that the machine is healthy again, or has stayed unhealthy after the rollback.
     pub(super) fn judge_old_versions(&mut self, job: &mut Job, report: &HealthReport) {
+        job.lost = report.details.lost.first().cloned();
         // The automatic rollback of a failed update is no success anyway.
         let would_succeed =
             job.first_failure().is_none() || job.is_rollback() || self.wants_rollback();
-        if let Some(name) = report.details.lost.first().filter(|_| would_succeed) {
+        if let Some(name) = job.lost.as_ref().filter(|_| would_succeed) {
             let why = format!("{name} is gone: bring it back, or run `rebootctl accept`");
             self.note_request_outcome(RequestOutcome::Failed, why);
         }
