@@ -12,6 +12,6 @@ pub mod compose;
 pub mod followers;
 pub mod promotion;
 pub mod relations;
-pub mod state;
 #[cfg(test)]
-mod tests;
+mod simulation;
+pub mod state;
