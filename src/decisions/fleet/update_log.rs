@@ -312,9 +312,11 @@ pub fn update_log_table(entries: &[UpdateLogEntry]) -> Table {
             ]
         });
         let none = entry.packages.is_empty().then(Default::default);
-        rows.extend(packages.chain(none).map(|package| [&cycle[..], &package[..]].concat()));
+        // Last, so that the older columns keep their places.
+        let lost = [entry.lost.clone().unwrap_or_default()];
+        rows.extend(packages.chain(none).map(|package| [&cycle[..], &package, &lost].concat()));
     }
     let columns = "began ended kind subject outcome reason rebooted out_of_service_secs \
-                   package arch from to security cves waited_secs";
+                   package arch from to security cves waited_secs lost";
     Table { columns: columns.split(' ').collect(), rows }
 }

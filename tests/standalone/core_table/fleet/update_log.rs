@@ -1,7 +1,7 @@
 //! Tests the ages of pending updates, the entries of the update log, and what the digest and the
 //! report make of them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, slice};
 
 use lockkeeper_core::{
     change::Change,
@@ -23,7 +23,7 @@ use lockkeeper_fleet::{
     pending::{PendingUpdates, find_cve_ids},
     report::{PatchReport, PeriodSummary},
     select::MachineSelection,
-    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
+    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry, update_log_table},
 };
 use support::builders::{NOON, boot, job, now, staged_state, wall};
 
@@ -201,6 +201,9 @@ fn a_cycle_that_has_lost_something_is_not_logged_as_healthy() {
         (entry.label().1, entry.describe_loss().as_deref()),
         ("done, with a loss", Some("Missing afterwards: program app"))
     );
+    let csv = update_log_table(slice::from_ref(&entry)).to_csv();
+    let last_cells: Vec<_> = csv.lines().filter_map(|row| row.rsplit(',').next()).collect();
+    assert_eq!(last_cells, ["lost", "program app", "program app"], "a row for each package");
     // The update stays, and so its fixes count.
     assert!(entry.time_to_patch_secs().is_some());
 }
