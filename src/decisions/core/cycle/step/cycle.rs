@@ -509,7 +509,7 @@ impl StateMachine<'_> {
         let has_updated =
             job.system_plan().is_some() && !job.is_rollback() && job.failure.is_none();
         if has_updated && !keeps_back(KeepBackCode::Quarantined) {
-            // What was rolled back has been replaced, so they describe it no longer.
+            // The update has replaced the rolled-back versions, so the rollback's notes are outdated.
             self.state.rollback_notes = None;
         }
         let has_more = keeps_back(KeepBackCode::NotRequested);

@@ -163,7 +163,7 @@ impl StateMachine<'_> {
         if matches!(report.kernel, Some(KernelTrialStatus::Running { .. })) {
             self.note_failed_kernel(&mut job);
         } else {
-            self.judge_old_versions(&mut job, &report);
+            self.conclude_health_check(&mut job, &report);
             if job.is_cleared() {
                 return self.enter_phase(Phase::Confirming { job });
             }
@@ -172,8 +172,14 @@ impl StateMachine<'_> {
         self.quarantine_unhealthy_update(report);
     }
 
-    /// Has the suspects of `job` judged, now that the machine is healthy again, or has stayed unhealthy after the rollback.
-    pub(super) fn judge_old_versions(&mut self, job: &mut Job, report: &HealthReport) {
+    /// Acts on the last report of a health check: the machine is healthy, or has stayed unhealthy.
+    pub(super) fn conclude_health_check(&mut self, job: &mut Job, report: &HealthReport) {
+        self.note_losses(job, report);
+        self.judge_old_versions(job, report);
+    }
+
+    /// Notes for the log and the request what is missing or unconfigured.
+    fn note_losses(&mut self, job: &mut Job, report: &HealthReport) {
         job.lost = report.details.lost.first().cloned();
         // The automatic rollback of a failed update is no success anyway.
         let would_succeed =
@@ -182,8 +188,7 @@ impl StateMachine<'_> {
             let why = format!("{name} is gone: bring it back, or run `rebootctl accept`");
             self.note_request_outcome(RequestOutcome::Failed, why);
         }
-        let unconfigured = &report.details.unconfigured;
-        if let Some(package) = unconfigured.first() {
+        if let Some(package) = report.details.unconfigured.first() {
             let why = format!(
                 "rolled back, but not finished: {package} is back, but cannot be configured: see `rebootctl status`"
             );
@@ -191,7 +196,12 @@ impl StateMachine<'_> {
             let open = self.state.tracked_request.iter_mut().filter(|request| !request.has_ended);
             open.for_each(|request| request.unconfigured = Some(package.clone()));
         }
+    }
+
+    /// Has the suspects of `job` judged by how the machine does with the old versions.
+    fn judge_old_versions(&mut self, job: &mut Job, report: &HealthReport) {
         let Some(Blame { entry: id, retried, .. }) = job.blame().cloned() else { return };
+        let unconfigured = &report.details.unconfigured;
         let old = match job.stage() {
             Some(FailureStage::RolledBack { .. })
                 if report.is_healthy() && unconfigured.is_empty() =>

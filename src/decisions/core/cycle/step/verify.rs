@@ -66,7 +66,7 @@ impl StateMachine<'_> {
         if healthy {
             let since = healthy_since.unwrap_or(self.now.mono);
             if self.now.mono.since(since) >= self.policy.verify_settle {
-                self.judge_old_versions(&mut job, &report);
+                self.conclude_health_check(&mut job, &report);
                 return self.enter_phase(Phase::Confirming { job });
             }
             self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
@@ -136,7 +136,7 @@ impl StateMachine<'_> {
         // Keep the lock slot while a requested reboot may still happen, even if the node is
         // healthy.
         if settled && cause != FailureCause::Reboot {
-            self.judge_old_versions(&mut job, &report);
+            self.conclude_health_check(&mut job, &report);
             return self.enter_phase(Phase::Confirming { job });
         }
         let obstacle = Obstacle::after_check(self.state.obstacle.as_deref(), &report, &reason);
