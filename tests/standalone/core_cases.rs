@@ -28,13 +28,13 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
-    packages::kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    packages::kept_back::KeepBackCode,
     reboot::reboot_kind,
     time::MonotonicTime,
 };
 use support::builders::{
-    NIGHT, NOON, SELECTION_RULES_ID, boot, done, effect_names, idle_state, job, now, plan, policy,
-    staged_state, wall, with_running_effect,
+    NIGHT, NOON, SELECTION_RULES_ID, boot, done, effect_names, idle_state, job, kept_back_package,
+    now, plan, policy, staged_state, wall, with_running_effect,
 };
 
 #[test]
@@ -756,14 +756,6 @@ fn apply_after_a_failed_download_names_it() {
 
 #[test]
 fn the_notes_of_a_rollback_end_with_a_good_update_that_skips_no_bad_version() {
-    let kept = |code| KeptBackPackage {
-        name: "web".into(),
-        arch: "all".into(),
-        installed: Some("1.0".into()),
-        version: "2.0".into(),
-        why: KeepBackReason::new(code, "it stays"),
-        security: false,
-    };
     for (installed, kept_back, are_kept) in [
         (Some(plan(0).id), KeepBackCode::NotRequested, false),
         (Some(plan(0).id), KeepBackCode::Quarantined, true),
@@ -771,7 +763,7 @@ fn the_notes_of_a_rollback_end_with_a_good_update_that_skips_no_bad_version() {
     ] {
         let phase = Phase::Releasing { job: job(installed), ended: CycleOutcome::Done };
         let mut state = with_running_effect(idle_state(now(NIGHT, 0)), phase);
-        state.preparation.kept_back = vec![kept(kept_back)];
+        state.preparation.kept_back = vec![kept_back_package(kept_back, "it stays")];
         state.rollback_notes = Some(Verdict::new(VerdictCode::RollbackNotes, "web fails"));
         let released = done(EffectId(7), EffectOutcome::Released);
         let after = step(&state, &policy("web-1"), now(NIGHT, 1000), released).state;

@@ -16,7 +16,10 @@ use lockkeeper_core::{
         state::{Job, Phase, PhaseEffectStatus, StagedPlan, State},
         step::Step,
     },
-    packages::plan::{PackageChange, Plan, PlanId, SystemImage},
+    packages::{
+        kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
+        plan::{PackageChange, Plan, PlanId, SystemImage},
+    },
     time::{BootId, MonotonicTime, Now},
     window::{MaintenanceSchedule, MaintenanceWindow},
 };
@@ -34,6 +37,18 @@ pub fn wall(secs: i64) -> Timestamp {
 /// Builds an instant from wall-clock Unix seconds and monotonic milliseconds.
 pub fn now(wall_secs: i64, mono: u64) -> Now {
     Now { wall: wall(wall_secs), mono: MonotonicTime(mono) }
+}
+
+/// Returns an ordinary update of base-files that is kept back for this reason.
+pub fn kept_back_package(code: KeepBackCode, why: &str) -> KeptBackPackage {
+    KeptBackPackage {
+        name: "base-files".to_owned(),
+        arch: "amd64".to_owned(),
+        installed: Some("12.4".to_owned()),
+        version: "13.8".to_owned(),
+        why: KeepBackReason::new(code, why),
+        security: false,
+    }
 }
 
 /// Returns a distinct boot id for each `n`.

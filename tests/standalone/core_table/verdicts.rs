@@ -18,7 +18,7 @@ use lockkeeper_core::{
     },
     health::{Evidence, StartingWorkload},
     lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder},
-    packages::kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    packages::kept_back::{KeepBackCode, KeptBackPackage},
     reboot::rate_limit::CompletedReboot,
     time::{MonotonicTime, Now},
     window::{MaintenanceFreeze, MaintenanceSchedule},
@@ -30,8 +30,8 @@ use lockkeeper_doctor::{
 use lockkeeper_fleet::{incidents::find_incidents, overview::Fleet};
 use support::{
     builders::{
-        NIGHT, NOON, SELECTION_RULES_ID, boot, idle_state, job, nightly_schedule, now, plan,
-        policy, staged_state, wall, with_running_effect,
+        NIGHT, NOON, SELECTION_RULES_ID, boot, idle_state, job, kept_back_package,
+        nightly_schedule, now, plan, policy, staged_state, wall, with_running_effect,
     },
     claims,
 };
@@ -101,17 +101,6 @@ fn group_view(slots: GroupSemaphore, settling: bool) -> Option<LockGroupView> {
     Some(LockGroupView { slots, queue: Vec::new(), settling })
 }
 
-fn kept_back_release_upgrade() -> KeptBackPackage {
-    KeptBackPackage {
-        name: "base-files".to_owned(),
-        arch: "amd64".to_owned(),
-        installed: Some("12.4".to_owned()),
-        version: "13.8".to_owned(),
-        why: KeepBackReason::new(KeepBackCode::NewRelease, "an upgrade from bookworm to trixie"),
-        security: false,
-    }
-}
-
 fn idle_cases() -> Vec<VerdictCase> {
     let mut unchecked = idle_state(time_in_window());
     unchecked.preparation.last_ok = None;
@@ -143,22 +132,21 @@ fn idle_cases() -> Vec<VerdictCase> {
     broken.unfinished =
         Some(Verdict::new(VerdictCode::PackagesBroken, text).with_start_time(wall(NIGHT)));
     let mut upgraded = checked.clone();
-    upgraded.preparation.kept_back = vec![kept_back_release_upgrade()];
+    upgraded.preparation.kept_back =
+        vec![kept_back_package(KeepBackCode::NewRelease, "an upgrade from bookworm to trixie")];
     let mut full = checked.clone();
-    let why = KeepBackReason::new(KeepBackCode::Space, "/boot has no room for it");
-    full.preparation.kept_back = vec![KeptBackPackage { why, ..kept_back_release_upgrade() }];
+    full.preparation.kept_back =
+        vec![kept_back_package(KeepBackCode::Space, "/boot has no room for it")];
     let mut behind = checked.clone();
-    let why = KeepBackReason::new(KeepBackCode::Canary, "no machine of canary has verified 13.8");
-    behind.preparation.kept_back = vec![KeptBackPackage { why, ..kept_back_release_upgrade() }];
+    behind.preparation.kept_back =
+        vec![kept_back_package(KeepBackCode::Canary, "no machine of canary has verified 13.8")];
     let mut security_kept_back = checked.clone();
-    let why = KeepBackReason::new(KeepBackCode::Removes, "it would have php7 removed");
-    security_kept_back.preparation.kept_back =
-        vec![KeptBackPackage { why, security: true, ..kept_back_release_upgrade() }];
+    let kept = kept_back_package(KeepBackCode::Removes, "it would have php7 removed");
+    security_kept_back.preparation.kept_back = vec![KeptBackPackage { security: true, ..kept }];
     security_kept_back.preparation.security_kept_back_since = Some(wall(NIGHT));
     let mut denied_security = checked.clone();
-    let why = KeepBackReason::new(KeepBackCode::Denied, "packages.deny has it");
-    denied_security.preparation.kept_back =
-        vec![KeptBackPackage { why, security: true, ..kept_back_release_upgrade() }];
+    let kept = kept_back_package(KeepBackCode::Denied, "packages.deny has it");
+    denied_security.preparation.kept_back = vec![KeptBackPackage { security: true, ..kept }];
     let mut just_rolled_back = State { denied: denied_plans(plan(0).id), ..checked.clone() };
     just_rolled_back.last = Some(LastCycle {
         ended: CycleOutcome::RolledBack,
