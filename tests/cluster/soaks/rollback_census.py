@@ -17,11 +17,13 @@ BATCH_SIZE = 50
 # Apache has nginx's port. Once its timer has elapsed, an update waits for anacron, which sleeps for a quarter of an hour
 # on a new machine. The others would try to reach servers on the internet.
 MASKED = ["nginx.service", "anacron.timer", "named.service", "unbound.service", "chrony.service", "certbot.timer"]
+# After a reboot, a rollback leaves the boot loader on purpose; `make boot VM=shim` tests that.
+FORWARD_ONLY = {"grub-common"}
 
 
 def scenario(lab: Lab) -> None:
     packages = RealPackages("census", lab.say)
-    listed = os.environ.get("LOCKKEEPER_CENSUS", base.CENSUS).split()
+    listed = [name for name in os.environ.get("LOCKKEEPER_CENSUS", base.CENSUS).split() if name not in FORWARD_ONLY]
     raised: list[str] = []
     inexact: set[str] = set()
     for number, batch in enumerate(batches(packages, listed), 1):
