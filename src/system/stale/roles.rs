@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 use lockkeeper_core::reboot::stale::{
     ProcessRole, ServiceRestartFacts, StaleProcess, hosts_other_workloads, starts_jobs,
 };
-use lockkeeper_host::{cgroup, node::user_name_of_uid, processes::parse_process_start};
+use lockkeeper_host::{cgroup, clock, node::user_name_of_uid, processes::parse_process_start};
 use lockkeeper_systemd::{Systemd, SystemdError};
 
 /// The kernel gives the start of a process in clock ticks.
@@ -55,8 +55,9 @@ pub(crate) async fn complete_roles(
 fn outlives_restart(pid: u32, unit: &str, facts: &ServiceRestartFacts) -> bool {
     let start = || parse_process_start(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?);
     let is_older = || {
-        start()
-            .is_some_and(|own| own + START_TIME_ERROR < Duration::from_micros(facts.started_micros))
+        let monotonic = Duration::from_micros(facts.started_micros);
+        let service = facts.started_at.map(|wall| clock::time_since_boot_at(monotonic, wall));
+        start().zip(service).is_some_and(|(own, service)| own + START_TIME_ERROR < service)
     };
     facts.spares_children
         && facts.main_pid != pid

@@ -516,6 +516,7 @@ fn parse_restart_facts(name: &str, properties: &DbusPropertyMap) -> ServiceResta
         outdated: properties.get_or_default("NeedDaemonReload"),
         main_pid: properties.get_or_default("MainPID"),
         started_micros: properties.get_or_default("InactiveExitTimestampMonotonic"),
+        started_at: timestamp_from_micros(properties.get_or_default("InactiveExitTimestamp")),
         spares_children: ["process", "none"]
             .contains(&&*properties.get_or_default::<String>("KillMode")),
     }

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from lab import names, repo
+from lab import host, names, repo
 from lab.failures import status_text
 from lab.fleet import Lab
 from lab.net import HOST
+from lab.node import way_in
 from lab.real_packages import Deb, RealPackages, rebuilt, with_fault, with_other_library
 from lab.single import SingleServer
 from lab.wait import until
@@ -636,3 +637,7 @@ def program_that_outlives_its_init_script_is_named(server: Server) -> None:
         rm /usr/local/bin/orphan; systemctl restart watchdog; rebootctl stale || true
     """)
     assert "a restart of watchdog.service would not renew it" in said, said
+    # The clocks of a machine that had been suspended before all that. A node may not set clocks, so it inherits them.
+    after_suspend = ("unshare", "--time", "--boottime=3600", "--fork", *way_in(server.node.leader))
+    done = host.patiently(*after_suspend, "rebootctl", "stale", timeout=60)
+    assert "a restart of watchdog.service would not renew it" in done.stdout, done

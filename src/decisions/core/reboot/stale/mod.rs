@@ -97,8 +97,9 @@ pub struct ServiceRestartFacts {
     pub spares_children: bool,
     /// 0 if the service has no main process.
     pub main_pid: u32,
-    /// How long after the boot its last start began.
+    /// When its last start began, by `CLOCK_MONOTONIC` and by the wall clock.
     pub started_micros: u64,
+    pub started_at: Option<jiff::Timestamp>,
 }
 
 /// Why a service cannot be restarted.
