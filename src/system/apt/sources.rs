@@ -100,6 +100,11 @@ fn shorten_apt_source_error(line: &str, stderr: &str) -> String {
     if let Some(rest) = line.strip_prefix("Failed to fetch ") {
         let (uri, reason) = rest.split_once("  ").unwrap_or((rest, "cannot be fetched"));
         let reason = reason.split(" [IP: ").next().unwrap_or(reason);
+        // apt appends the headers of a proxy's refusal, with two spaces for each line break.
+        let reason = match reason.split_once("  ") {
+            Some((status, _)) if status.contains("HTTP/1.") => status,
+            _ => reason,
+        };
         return format!("{}: {}", strip_release_file(uri), reason.trim().trim_end_matches(':'));
     }
     if let Some((source, rest)) =
@@ -178,6 +183,11 @@ mod tests {
             update!("debian-12/update-mismatch"),
             "http://deb.example.com/./Packages: File has unexpected size (3189 != 3187). Mirror \
              sync in progress?"
+        );
+        assert_eq!(
+            update!("debian-12/update-proxy-refuses"),
+            "https://deb.example.com: Invalid response from proxy: HTTP/1.1 407 Proxy \
+             Authentication Required"
         );
         assert_eq!(
             update!("debian-12/update-no-name"),
