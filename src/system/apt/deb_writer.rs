@@ -11,6 +11,8 @@ use lockkeeper_host::layout::SystemPathLayout;
 use super::{AptError, program::noninteractive_command};
 
 const HEADER_BYTES: usize = 60;
+/// A tar archive without files. dpkg 1.23 refuses a member that has no bytes at all.
+const EMPTY_TAR: [u8; 1024] = [0; 1024];
 /// Higher levels need more memory than a small server can spare, and gain little.
 const ZSTD_LEVEL: i32 = 9;
 
@@ -24,7 +26,7 @@ pub(crate) enum Compression {
 impl Compression {
     /// Chooses zstd if this machine's dpkg can read it, which it tries with an empty package at `scratch`.
     pub async fn choose(layout: &SystemPathLayout, scratch: &Path) -> Result<Self, AptError> {
-        DebWriter::create(scratch, &[], Self::Zstd, u64::MAX)
+        DebWriter::create(scratch, &EMPTY_TAR, Self::Zstd, u64::MAX)
             .and_then(DebWriter::finish)
             .map_err(AptError::io("write", scratch))?;
         let read = noninteractive_command(layout, "dpkg-deb").arg("--fsys-tarfile").arg(scratch);
