@@ -152,13 +152,10 @@ def download_kernels() -> Kernels:
 
 def build_base(variant: Variant) -> Path:
     """Returns a cached tar file of Debian. Unlike `run.base`, it has no kernel, and only the variant's boot loader."""
-    packages = ",".join(f"{COMMON_PACKAGES} {variant.packages}".split())
-    target = run.CACHE / f"{run.SUITE}-{hashlib.sha256(packages.encode()).hexdigest()[:12]}.tar"
+    packages = f"{COMMON_PACKAGES} {variant.packages}".split()
+    target = run.CACHE / f"{run.SUITE}-{hashlib.sha256(','.join(packages).encode()).hexdigest()[:12]}.tar"
     if not target.exists():
-        archive = archives.sources(run.SUITE)[0]
-        partial = target.with_suffix(".partial.tar")
-        command("mmdebstrap", "--quiet", "--variant=minbase", f"--include={packages}", run.SUITE, partial, archive, timeout=1800)
-        partial.rename(target)
+        run.bootstrap.build(target, run.SUITE, packages, archives.sources(run.SUITE)[:1])
     return target
 
 
