@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import signal
-import subprocess
 from pathlib import Path
+
+from lab.host import command
 
 # Enough for a slow machine to compile the modules of ZFS beside other tests.
 TIMEOUT = 90 * 60
@@ -15,17 +15,9 @@ def build(target: Path, suite: str, packages: list[str], sources: list[str], *op
     """Leaves no process, mount or file if it fails or is interrupted. Several runs may build the same target at once."""
     target.parent.mkdir(parents=True, exist_ok=True)
     partial = target.with_suffix(f".partial-{os.getpid()}.tar")
-    args = ["mmdebstrap", "--quiet", "--variant=minbase", f"--include={','.join(packages)}", *options, suite, str(partial), *sources]
-    with subprocess.Popen(
-        args, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
-    ) as builder:
-        try:
-            output, _ = builder.communicate(timeout=TIMEOUT)
-            assert builder.returncode == 0, f"mmdebstrap: exit status {builder.returncode}: {output}"
-            partial.rename(target)
-        finally:
-            if builder.poll() is None:
-                # Its workers would outlive it. If they all get the signal, it unmounts and removes its directory.
-                os.killpg(builder.pid, signal.SIGTERM)
-                builder.communicate()
-            partial.unlink(missing_ok=True)
+    selection = ["--variant=minbase", f"--include={','.join(packages)}"]
+    try:
+        command("mmdebstrap", "--quiet", *selection, *options, suite, partial, *sources, timeout=TIMEOUT)
+        partial.rename(target)
+    finally:
+        partial.unlink(missing_ok=True)

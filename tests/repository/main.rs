@@ -3,6 +3,7 @@
 mod architecture;
 mod crates;
 mod documents;
+mod lab_command;
 mod manual;
 mod release;
 mod scenario_parts;

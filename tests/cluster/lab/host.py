@@ -7,6 +7,7 @@ later without touching anything else. A run is alive while its process holds the
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import fnmatch
 import os
@@ -23,6 +24,7 @@ CGROUP = Path("/sys/fs/cgroup")
 NAMESPACES = Path("/run/netns")
 PREFIX = "lockkeeper-lab-"  # of what lives where others live too: cgroups, network namespaces
 RUN_ID = re.compile(r"lk[0-9a-f]{4}")
+CLEAN_UP_SECONDS = 60
 
 
 class CommandFailed(Exception):
@@ -30,14 +32,31 @@ class CommandFailed(Exception):
 
 
 def command(*args: str | Path, timeout: float = 60.0, check: bool = True, **options) -> subprocess.CompletedProcess:
-    """Runs a command and returns its result; a failure carries what it printed."""
-    done = subprocess.run(
-        [str(a) for a in args], capture_output=True, text=True, timeout=timeout, check=False, **options
-    )
+    """Runs a command and returns its result; a failure carries what it printed.
+
+    After a timeout or a signal, its children end with it.
+    """
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen([str(a) for a in args], start_new_session=True, **pipes, **options) as process:
+        try:
+            out, err = process.communicate(timeout=timeout)
+        except BaseException:
+            _end_group(process)
+            raise
+    done = subprocess.CompletedProcess(process.args, process.returncode, out, err)
     if check and done.returncode != 0:
         said = (done.stdout + done.stderr).strip()
         raise CommandFailed(f"{' '.join(str(a) for a in args)}: exit status {done.returncode}: {said}")
     return done
+
+
+def _end_group(leader: subprocess.Popen) -> None:
+    """Sends SIGTERM first, because programs such as mmdebstrap then remove their mounts and files."""
+    with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
+        os.killpg(leader.pid, signal.SIGTERM)
+        leader.communicate(timeout=CLEAN_UP_SECONDS)
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(leader.pid, signal.SIGKILL)
 
 
 def patiently(*args: str, timeout: float) -> subprocess.CompletedProcess:
