@@ -183,7 +183,8 @@ def _build(target: Path, suite: str, packages: list[str], sources: list[str], de
         args.insert(1, f"--customize-hook={install}")
     args += sources
     lines = []
-    with subprocess.Popen(args, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as builder:
+    # If mmdebstrap dies, the host's /dev/shm must not stay mounted in a directory that is removed later.
+    with subprocess.Popen(["unshare", "--mount", *args], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as builder:
         assert builder.stdout
         for line in builder.stdout:
             lines.append(line)

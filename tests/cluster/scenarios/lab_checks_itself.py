@@ -1,8 +1,11 @@
 """The lab notices what it is there to notice: a reboot, a power cut, two nodes out of service at once, and a changed disk."""
 
+import contextlib
+import os
 import re
+from unittest import mock
 
-from lab import host, machine_state
+from lab import base, host, machine_state
 from lab.cli import REPOSITORY
 from lab.fleet import Lab
 from lab.node import Node, is_first_process
@@ -28,6 +31,7 @@ NO_CHANGES = "cp -a /usr/bin/tar /tmp/tar; mv /tmp/tar /usr/bin/tar; touch /usr/
 
 
 def scenario(lab: Lab) -> None:
+    dead_build_deletes_nothing_of_the_host(lab)
     one, two = lab.boot(["web-1", "web-2"], members=1, with_workloads=False, fresh=True)
     for number, node in enumerate((one, two)):
         node.id = f"{number:032x}"
@@ -64,6 +68,24 @@ def scenario(lab: Lab) -> None:
         assert "2 nodes out of service" in str(error), error
     else:
         raise AssertionError("the observer did not complain about two nodes out of service")
+
+
+def dead_build_deletes_nothing_of_the_host(lab: Lab) -> None:
+    """mmdebstrap mounts the host's /dev/shm in the new base. Here a stand-in mounts its own directory there, and dies."""
+    builder, cache = lab.dir / "builder/mmdebstrap", lab.dir / "bases"
+    builder.parent.mkdir()
+    builder.write_text(
+        '#!/bin/sh -e\nuntil [ "${1%.partial}" != "$1" ]; do shift; done\n'
+        'mkdir -p "$1/dev/shm"; mount --bind "${0%/*}" "$1/dev/shm"; echo "I: mounted"; kill -KILL $$\n'
+    )
+    builder.chmod(0o755)
+    said: list[str] = []
+    path = f"{builder.parent}:{os.environ['PATH']}"
+    with mock.patch.object(base, "CACHE", cache), mock.patch.dict(os.environ, PATH=path), contextlib.suppress(SystemExit):
+        base.base(said.append)
+    assert said[-1] == "  mounted", said
+    assert builder.exists(), "the base was removed with the host's files in it"
+    assert not list(cache.glob("*.partial"))
 
 
 def exited_process_is_skipped(node: Node) -> None:
