@@ -254,7 +254,7 @@ FUZZ_SECONDS ?= 60
 fuzz: needs-build
 	scripts/fuzz $(FUZZ_SECONDS)
 
-## test-models: the deepest searches of the core's and the lock's states, and simulations with new seeds
+## test-models: deeper searches of the core's and the lock's states, and simulations with new seeds
 test-models: needs-build
 	PROPTEST_CASES=5000 cargo test --locked --test models -- core_model:: lock_model:: core_properties::
 
