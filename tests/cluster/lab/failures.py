@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import tempfile
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from . import archives, terminal
@@ -187,3 +188,15 @@ def login_text(node: Node) -> str:
 def unit_state(node: Node, unit: str) -> str:
     """What `systemctl is-active` prints."""
     return node.enter("systemctl", "is-active", unit, check=False).stdout.strip()
+
+
+@contextlib.contextmanager
+def power_cut_before_dpkg(node: Node) -> Iterator[None]:
+    """The block begins an update. The power fails just before dpkg runs, and the node boots again."""
+    halted, hook = "/var/lib/lab-halted", "/etc/apt/apt.conf.d/99halt"
+    node.write(hook, f'DPkg::Pre-Invoke {{ "test -e {halted} || {{ touch {halted}; sleep 600; }}"; }};\n')
+    yield
+    until("apt is about to run dpkg", lambda: node.read(halted) is not None, 120, 0.1)
+    node.power_cut()
+    node.start()
+    node.wait_up()

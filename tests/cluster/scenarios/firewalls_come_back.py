@@ -4,6 +4,7 @@ although the update has flushed all rules.
 
 from __future__ import annotations
 
+from lab.failures import power_cut_before_dpkg
 from lab.fleet import Lab
 from lab.single import SingleServer
 from lab.wait import until
@@ -11,6 +12,7 @@ from lab.wait import until
 FIREWALLS = "nftables netfilter-persistent firewalld"
 OPEN_PORT, PRIVATE_PORT = 80, 8099
 FLUSHER = "lab-flusher"
+WEB = "[Service]\nExecStart=busybox httpd -f -p 0.0.0.0:%i\n[Install]\nWantedBy=multi-user.target\n"
 NFTABLES = f"""flush ruleset
 table inet filter {{
     chain input {{
@@ -39,16 +41,30 @@ def scenario(lab: Lab) -> None:
     node.start()
     node.wait_up(120)
     node.script(f"systemctl disable --now {FIREWALLS}; nft flush ruleset; firewall-offline-cmd --add-port={OPEN_PORT}/tcp")
-    for port in (OPEN_PORT, PRIVATE_PORT):
-        node.run("systemd-run", f"--unit=web-{port}", "busybox", "httpd", "-f", "-p", f"0.0.0.0:{port}")
+    node.write("/etc/systemd/system/web@.service", WEB)
+    node.script(f"systemctl enable --now web@{OPEN_PORT} web@{PRIVATE_PORT}")
     server = SingleServer(lab, node)
     lab.repo.custom(FLUSHER, "1.0")
     server.init([FLUSHER])
-    server.run(nftables, netfilter_persistent, firewalld, legacy_iptables)
+    server.run(nftables, nftables_after_a_power_cut, netfilter_persistent, firewalld, legacy_iptables)
 
 
 def nftables(server: SingleServer) -> None:
     flush(server, "nftables", "nft flush ruleset", "firewall inet filter")
+
+
+def nftables_after_a_power_cut(server: SingleServer) -> None:
+    """The boot loads the rules, and the package flushes them afterwards."""
+    node = server.node
+    node.script("systemctl enable --now nftables")
+    try:
+        server.lab.repo.custom(FLUSHER, server.next_version(), postinst="nft flush ruleset")
+        with power_cut_before_dpkg(node):
+            last = server.offer()
+        server.await_end(last, timeout=180)
+        assert server.is_blocked(PRIVATE_PORT), "the firewall is gone"
+    finally:
+        node.script("systemctl disable --now nftables; nft flush ruleset")
 
 
 def netfilter_persistent(server: SingleServer) -> None:

@@ -7,6 +7,7 @@ import json
 import re
 
 from lab import machine_state, workloads
+from lab.failures import power_cut_before_dpkg
 from lab.fleet import Lab, on
 from lab.node import Node
 from lab.wait import until
@@ -24,8 +25,6 @@ SERVICES = {
 }
 PROGRAMS = "/usr/lib/systemd/systemd /usr/libexec/lockkeeper/lockkeeperd"
 REPLACE = f"for file in {PROGRAMS}; do cp -p $file $file.new; mv $file.new $file; done"
-HALTED = "/var/lib/lab-halted"
-HALT_ONCE = f'DPkg::Pre-Invoke {{ "test -e {HALTED} || {{ touch {HALTED}; sleep 600; }}"; }};\n'
 SETTINGS = '[services]\nnever = ["lab-never*"]\n'
 
 
@@ -90,12 +89,8 @@ def scenario(lab: Lab) -> None:
 def bad_library_is_found_after_a_power_cut(lab: Lab, node: Node) -> None:
     """The services start with the old library, which is replaced after that boot."""
     node.script("rm /etc/systemd/system/docker.service.d/lab.conf")
-    node.write("/etc/apt/apt.conf.d/99halt", HALT_ONCE)
-    publish(lab, node, "5.0", bad=True)
-    until("apt is about to run dpkg", lambda: node.read(HALTED) is not None, 120, 0.1)
-    node.power_cut()
-    node.start()
-    node.wait_up()
+    with power_cut_before_dpkg(node):
+        publish(lab, node, "5.0", bad=True)
     until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 180, 0.3)
     assert on(node, "4.0", ["lab-lib"]), "the bad library has passed the health check"
     assert all(pids(node).values()), pids(node)

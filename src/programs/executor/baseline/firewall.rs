@@ -28,7 +28,7 @@ use tracing::warn;
 use crate::{
     context::ExecutorContext,
     error::{AnyError, WorkloadError},
-    workloads::{programs, record_file},
+    workloads::{programs, record_file, stopped_since_record::last_package_change},
 };
 
 pub const INSPECT_FIREWALL_SUBCOMMAND: &str = "inspect-firewall";
@@ -187,7 +187,11 @@ pub(crate) async fn repair(context: &ExecutorContext) -> Result<(), WorkloadErro
     };
     restart(&FIREWALL_SERVICES).await?;
     // After a reboot, nftables has loaded all that it has, and another start would only flush the rules of others.
-    if context.systemd.current_boot_id().await?.0 == record.boot_id && is_flushed().await {
+    // But packages may change after a boot: in a rollback, or after a power cut.
+    let booted = context.systemd.read_unit("basic.target").await?.since;
+    let may_be_by_script = context.systemd.current_boot_id().await?.0 == record.boot_id
+        || booted.is_some_and(|booted| last_package_change(&context.layout) > Some(booted));
+    if may_be_by_script && is_flushed().await {
         restart(&[&[NFTABLES_SERVICE][..], &FIREWALL_SERVICES].concat()).await?;
     }
     restart(&BAN_SERVICES).await

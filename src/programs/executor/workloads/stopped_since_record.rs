@@ -68,7 +68,7 @@ pub(crate) async fn inspect_stopped_workloads(
 
 /// Returns the time of the last package change. A rollback restores the database's modification time,
 /// so that cannot tell.
-pub(super) fn last_package_change(layout: &SystemPathLayout) -> Option<Timestamp> {
+pub(crate) fn last_package_change(layout: &SystemPathLayout) -> Option<Timestamp> {
     let changed =
         PACKAGE_DATABASES.iter().filter_map(|path| fs::metadata(layout.path_under_root(path)).ok());
     let last = changed.map(|meta| meta.ctime()).max()?;
