@@ -28,6 +28,7 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
+    lock::semaphore::GroupViews,
     packages::kept_back::KeepBackCode,
     reboot::reboot_kind,
     time::MonotonicTime,
@@ -321,6 +322,25 @@ fn check_requested_during_a_cycle_runs_after_the_cycle() {
     let event = done(EffectId(7), EffectOutcome::Released);
     let released = step(&asked.state, &policy("web-1"), now(NIGHT, 9000), event);
     assert_eq!(effect_names(&released), ["check"]);
+}
+
+#[test]
+fn reading_the_lock_does_not_hide_that_the_request_for_a_slot_fails() {
+    let (policy, at) = (policy("web-1"), now(NIGHT, 0));
+    let queued = Phase::Queued { job: job(Some(plan(0).id)) };
+    let mut state = with_running_effect(staged_state(at), queued);
+    let (read, error) = (|| Ok(GroupViews::new()), || Err("no space".to_owned()));
+    for (event, expected) in [
+        (Event::Queue(error()), VerdictCode::LockStoreUnreachable),
+        (Event::Store(read()), VerdictCode::LockStoreUnreachable),
+        (Event::Queue(read()), VerdictCode::Queued),
+        (Event::Store(error()), VerdictCode::LockStoreUnreachable),
+        (Event::Store(read()), VerdictCode::Queued),
+    ] {
+        state = step(&state, &policy, at, event.clone()).state;
+        let verdict = explain_agent_state(&state, &policy, at).verdict;
+        assert!(verdict.has_code(expected), "{event:?}: {verdict:?}");
+    }
 }
 
 #[test]

@@ -306,7 +306,7 @@ impl Agent {
     /// Runs one step of the state machine. If the event was ignored, returns the reason.
     fn handle_event(&mut self, event: Event) -> Result<Option<String>, AgentError> {
         let now = read_clocks();
-        if let Event::Store(Ok(views)) = &event {
+        if let Event::Store(Ok(views)) | Event::Queue(Ok(views)) = &event {
             self.mark_overdue_holders(views, now.mono);
             self.end_expired_halts(views, now.mono);
             orders::take_own_order(

@@ -219,6 +219,14 @@ def fill_and_repair(site: Site, nodes: list[Node]) -> None:
     await_verdict(first, "releasing", "database space exceeded")
     end = datetime.now(UTC) + timedelta(seconds=20)
     always("each retry keeps the cause", lambda: "space exceeded" in said(first, "releasing"), lambda: datetime.now(UTC) > end)
+    second = site.nodes[1]
+    second.rebootctl("reboot", "--now")
+    try:
+        await_verdict(second, "lock-store-unreachable", "space exceeded")
+        for _ in range(5):
+            assert "space exceeded" in said(second, "lock-store-unreachable"), "a read has hidden why it cannot queue"
+    finally:
+        second.rebootctl("cancel")
     assert first.rebootctl("doctor", check=False).stdout.count("NOSPACE") == 1
     for command in site.commands("alarm-no-space"):
         site.type(command)

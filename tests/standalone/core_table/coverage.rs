@@ -69,6 +69,7 @@ fn event_index(event: &Event) -> usize {
         Event::Ordered { .. } => 26,
         Event::GroupReviewed(_) => 27,
         Event::StageDeleted => 28,
+        Event::Queue(_) => 29,
     }
 }
 
@@ -141,7 +142,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        29,
+        30,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 29);
 }

@@ -54,6 +54,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("policy changed", Event::PolicyChanged),
         ("store seen", Event::Store(Ok([("default".to_owned(), view)].into()))),
         ("store gone", Event::Store(Err("connection refused".to_owned()))),
+        ("store full", Event::Queue(Err("database space exceeded".to_owned()))),
         ("ask check", Event::Admin(AdminRequest::Check)),
         ("ask reboot", Event::Admin(AdminRequest::Reboot { now: false })),
         ("ask reboot now", Event::Admin(AdminRequest::Reboot { now: true })),

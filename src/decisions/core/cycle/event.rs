@@ -42,6 +42,8 @@ pub enum Event {
     PolicyChanged,
     /// A snapshot of the lock store, or the error from reading it.
     Store(Result<GroupViews, String>),
+    /// The same from the request for a slot, which also has to write.
+    Queue(Result<GroupViews, String>),
     /// What an update check has found of this machine's groups: why too few machines are in service, or `None`.
     GroupReviewed(Option<String>),
     /// An administrator requests a check, a reboot, an installation or a cancellation.

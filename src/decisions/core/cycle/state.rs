@@ -379,6 +379,8 @@ pub struct LockStoreSnapshot {
     pub at: Option<Timestamp>,
     /// The current error from reading the lock store, and when the errors began.
     pub error: Option<(String, Timestamp)>,
+    /// The request for a slot has failed last time. A store that can be read may still refuse writes, as when it is full.
+    pub is_request_failing: bool,
 }
 
 impl State {

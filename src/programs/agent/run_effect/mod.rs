@@ -302,7 +302,7 @@ impl EffectRunner {
         self.acquire_task = Some(tokio::spawn(async move {
             let report_view = |view: Result<_, LockStoreError>| {
                 let view = view.map_err(|error| format_error_chain(&error));
-                let _ = inputs.send(DriverInput::Event(Event::Store(view)));
+                let _ = inputs.send(DriverInput::Event(Event::Queue(view)));
             };
             let groups = context.lock_groups_to_queue_in(&report_view).await;
             let outcome = match context.store.acquire_slots(&groups, &claim, report_view).await {

@@ -33,7 +33,7 @@ use super::{
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
-    lock::order::FleetOrder,
+    lock::{order::FleetOrder, semaphore::GroupViews},
     time::{MonotonicTime, Now, exponential_backoff_delay},
 };
 
@@ -118,19 +118,10 @@ impl<'a> StateMachine<'a> {
         match event {
             Event::Tick => {}
             Event::PolicyChanged => self.reschedule_update_check_for_policy(),
-            Event::Store(Ok(view)) => {
-                self.state.outage = self.state.outage.and_then(|outage| {
-                    outage.confirm_unless_manually_locked(&view, &self.policy.node)
-                });
-                self.state.store.view = Some(view);
-                self.follow_fleet_orders();
-                self.state.store.at = Some(self.now.wall);
-                self.state.store.error = None;
-            }
-            Event::Store(Err(text)) => {
-                let since =
-                    self.state.store.error.as_ref().map_or(self.now.wall, |(_, since)| *since);
-                self.state.store.error = Some((text, since));
+            Event::Store(read) => self.note_lock_store(read),
+            Event::Queue(read) => {
+                self.state.store.is_request_failing = read.is_err();
+                self.note_lock_store(read);
             }
             // During a window, the next attempt finds that out itself, and with a roll call.
             Event::GroupReviewed(_) if self.state.phase != Phase::Steady => {}
@@ -175,6 +166,26 @@ impl<'a> StateMachine<'a> {
             Event::ChangesFound(found) => _ = self.replace_found_changes(found),
             Event::StageDeleted => self.forget_deleted_stage(),
             Event::Done { id, outcome } => self.handle_effect_outcome(id, outcome),
+        }
+    }
+
+    fn note_lock_store(&mut self, read: Result<GroupViews, String>) {
+        let store = &mut self.state.store;
+        store.is_request_failing &= matches!(self.state.phase, Phase::Queued { .. });
+        match read {
+            Ok(view) => {
+                self.state.outage = self.state.outage.and_then(|outage| {
+                    outage.confirm_unless_manually_locked(&view, &self.policy.node)
+                });
+                store.view = Some(view);
+                store.at = Some(self.now.wall);
+                store.error.take_if(|_| !store.is_request_failing);
+                self.follow_fleet_orders();
+            }
+            Err(text) => {
+                let since = store.error.as_ref().map_or(self.now.wall, |(_, since)| *since);
+                store.error = Some((text, since));
+            }
         }
     }
 
