@@ -64,6 +64,7 @@ def scenario(lab: Lab) -> None:
     node.script(f"touch {GO} {FAIL}; {BY_HAND} >&2 || {LONG_AGO}")
     lab.offer("2.0", PACKAGES)
     lab.wait_updated([node], "2.0", PACKAGES)
+    assert "inhibited" not in str(node.explain()), node.explain()
     waits(lab, node, boot, "packages-broken", "lab-kernel 1.0 is half-configured")
     lab.say("an update came in spite of a package that fails, and its reboot waited")
     node.script(f"rm {FAIL}; dpkg --configure -a >&2; {LONG_AGO}")

@@ -50,6 +50,16 @@ pub enum PackageRebootObstacle {
     Broken(Vec<String>),
 }
 
+impl PackageRebootObstacle {
+    #[must_use]
+    pub fn kind(&self) -> CycleBlockerKind {
+        match self {
+            Self::Busy(_) => CycleBlockerKind::PackagesAtWork,
+            Self::Broken(_) => CycleBlockerKind::PackagesBroken,
+        }
+    }
+}
+
 /// Whether half-installed packages block a cycle, or are repaired by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokenPackagePolicy {

@@ -424,7 +424,7 @@ pub(super) async fn run_hooks_and_reboot(
     if cause != RebootCause::FailedKernel
         && let Some(why) = find_config_test_refusal(&context, &executor).await?
     {
-        return Ok(EffectOutcome::RebootRefused(why.reason.into(), None));
+        return Ok(EffectOutcome::RebootRefused(why.reason.into(), why.kind));
     }
     if cause != RebootCause::FailedKernel && context.wait_for_commands_and_jobs().await {
         // The state machine checks the window again, and repeats this effect.

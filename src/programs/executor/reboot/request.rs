@@ -35,7 +35,10 @@ pub async fn reboot_if_boot_id_is_current(
     let blocker = image_plan::trial_blocking_reboot(&context.layout);
     if let Some(reason) = blocker.map_err(WorkloadError::Slots)? {
         warn!("refusing to reboot: {reason}");
-        return Ok(RebootReport::Refused(Refusal::other(&reason)));
+        return Ok(RebootReport::Refused(Refusal::new(
+            CycleBlockerKind::Trial,
+            reason.to_string(),
+        )));
     }
     if let Some(refused) = refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
@@ -100,7 +103,7 @@ pub(crate) async fn refuse_if_packages_unfinished(
     let reason = unfinished::find_package_reboot_blocker(context).await?;
     Ok(reason.map(|reason| {
         warn!("refusing to reboot: {reason}");
-        RebootReport::Refused(Refusal::other(&reason))
+        RebootReport::Refused(Refusal::new(reason.kind(), reason.to_string()))
     }))
 }
 
