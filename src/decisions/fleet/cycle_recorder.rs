@@ -4,8 +4,11 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     self,
     change::{Change, ChangeItem, Restarts},
-    cycle::state::{
-        CycleOutcome, FailureCause, Job, JobPurpose, Phase, SERVICE_STATUS_IN_SERVICE, State,
+    cycle::{
+        gate,
+        state::{
+            CycleOutcome, FailureCause, Job, JobPurpose, Phase, SERVICE_STATUS_IN_SERVICE, State,
+        },
     },
     health::Evidence,
     reason::Reason,
@@ -76,7 +79,7 @@ impl CycleRecorder {
 fn kind_of(job: &Job) -> CycleKind {
     match job.purpose {
         JobPurpose::Update if job.kind.restarts() == Restarts::Machine => CycleKind::Image,
-        JobPurpose::Update if job.plan.is_some() => CycleKind::Update,
+        JobPurpose::Update if job.plan.is_some() || gate::is_only_repair(job) => CycleKind::Update,
         JobPurpose::Update | JobPurpose::Rehearsal => CycleKind::Reboot,
         JobPurpose::Rollback => CycleKind::Rollback,
         JobPurpose::Command(_) => CycleKind::Command,
@@ -168,6 +171,9 @@ impl OpenCycle {
             }
             Phase::Draining { .. } | Phase::Recording { .. } | Phase::Returning { .. } => return,
             Phase::Undoing { .. } if job.is_rollback() => {}
+            Phase::Confirming { .. } if gate::is_only_repair(job) => {
+                self.is_incomplete = state.unfinished.is_some();
+            }
             Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } => {
                 self.entry.outcome = LoggedOutcome::Failed;
                 self.entry.reason = reason.truncated(MAX_REASON_BYTES);

@@ -37,6 +37,13 @@ def scenario(lab: Lab) -> None:
     lab.configure(node)
     boot = node.boot_id
 
+    node.script(f"touch {GO} {FAIL}; ! {BY_HAND} >&2; rm {FAIL}; {LONG_AGO}")
+    node.look()
+    logged = until("the repair is logged", lambda: "out of service" in (log := node.rebootctl("log").stdout) and log, 60, 0.3)
+    assert "done: update (packages that" in logged and state(node) == "installed", logged
+    until("it is at rest", lambda: node.phase() == "steady" and lab.at_rest(), 60, 0.3)
+    node.script(f"rm {GO}")
+
     node.script(f"systemd-run --quiet --collect --unit=by-hand {BY_HAND}")
     until("dpkg is at work", lambda: state(node) == "half-configured", 30, seen=lambda: state(node))
     node.script(ASK)

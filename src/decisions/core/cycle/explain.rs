@@ -499,7 +499,7 @@ fn describe_job(job: &Job) -> String {
         Some(_) if job.is_contained() => job.reason.clone(),
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
         None if job.run_command_caller().is_some() => format!("a command ({})", job.reason),
-        None if job.reason == gate::REPAIR_REASON => format!("the repair of {}", job.reason),
+        None if gate::is_only_repair(job) => format!("the repair of {}", job.reason),
         None => format!("a reboot ({})", job.reason),
     }
 }

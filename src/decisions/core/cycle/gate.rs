@@ -24,7 +24,13 @@ use crate::{
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
 
-pub(super) const REPAIR_REASON: &str = "packages that are not completely installed";
+const REPAIR_REASON: &str = "packages that are not completely installed";
+
+/// Returns whether `job` has begun only to complete half-installed packages.
+#[must_use]
+pub fn is_only_repair(job: &Job) -> bool {
+    job.reason == REPAIR_REASON
+}
 
 /// Returns the job for the next cycle, or `None` if the node has no pending work.
 #[must_use]

@@ -29,6 +29,7 @@ pub(super) async fn repair_unfinished_packages(context: EffectContext) -> Effect
     let repaired =
         context.run_with_hung_script_watch(&executor, executor.repair_unfinished_packages()).await;
     repaired.map_err(ExecutorCallError::Reply)?;
+    context.scan_unfinished_packages().await?;
     query_reboot_needed(context).await
 }
 

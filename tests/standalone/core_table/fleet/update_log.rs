@@ -6,13 +6,17 @@ use std::{collections::BTreeMap, slice};
 use lockkeeper_core::{
     change::Change,
     cycle::{
+        event::Event,
+        gate,
         state::{CycleOutcome, CycleStartDelay, FailureCause, Job, Phase, State},
+        step::step,
         verdict::{Verdict, VerdictCode},
     },
     health::Evidence,
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
         plan::{Plan, testing::sample_package_change},
+        unfinished::UnfinishedPackages,
     },
 };
 use lockkeeper_fleet::{
@@ -23,9 +27,9 @@ use lockkeeper_fleet::{
     pending::{PendingUpdates, find_cve_ids},
     report::{PatchReport, PeriodSummary},
     select::MachineSelection,
-    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry, update_log_table},
+    update_log::{CycleKind, LoggedOutcome, PublishedLog, UpdateLogEntry, update_log_table},
 };
-use support::builders::{NOON, boot, job, now, staged_state, wall};
+use support::builders::{NOON, boot, idle_state, job, now, policy, staged_state, wall};
 
 use super::builders::add_machine;
 
@@ -51,7 +55,7 @@ fn staged_fix() -> (Plan, PendingUpdates) {
 #[test]
 fn a_security_update_keeps_its_age_until_its_old_code_is_gone() {
     let (plan, mut pending) = staged_fix();
-    let state = support::builders::idle_state(support::builders::now(NOON, 0));
+    let state = idle_state(now(NOON, 0));
     let since = |pending: &PendingUpdates| pending.security_wait(&state).map(|wait| wait.since);
     assert!(pending.unread_changelogs(&plan).is_empty());
 
@@ -161,6 +165,29 @@ fn record_cycle(phases: &str, ended: CycleOutcome, hours: i64) -> Option<UpdateL
             .or(last);
     }
     last
+}
+
+#[test]
+fn a_repair_of_packages_is_logged_as_no_reboot_and_fails_if_they_stay_broken() {
+    let (policy, at) = (policy("web-1"), now(NOON, 0));
+    let broken = UnfinishedPackages {
+        broken: vec!["db 2 is half-configured".to_owned()],
+        ..UnfinishedPackages::default()
+    };
+    let mut state = step(&idle_state(at), &policy, at, Event::Packages(broken.clone())).state;
+    let job = gate::pending_job(&state, &policy).unwrap();
+    for (left, expected) in
+        [(broken.half_installed_verdict(), LoggedOutcome::Failed), (None, LoggedOutcome::Done)]
+    {
+        let (mut recorder, pending) = (CycleRecorder::default(), PendingUpdates::default());
+        (state.unfinished, state.phase) = (left, Phase::Confirming { job: job.clone() });
+        recorder.observe(&state, &pending, wall(NOON));
+        state.phase = Phase::Releasing { job: job.clone(), ended: CycleOutcome::Done };
+
+        let entry = recorder.observe(&state, &pending, wall(NOON)).pop().unwrap();
+
+        assert_eq!((entry.kind, entry.outcome), (CycleKind::Update, expected));
+    }
 }
 
 #[test]
