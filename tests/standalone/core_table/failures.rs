@@ -7,7 +7,7 @@ use lockkeeper_api::executor::{RollbackReply, RollbackReport};
 use lockkeeper_core::{
     cycle::{
         event::{EffectOutcome, Event},
-        explain::explain_agent_state,
+        explain::{explain_agent_state, read_failed_verdict},
         failure_reason, gate,
         resume::resume_from_stored_state,
         state::{Phase, PhaseEffectStatus, State},
@@ -413,6 +413,8 @@ fn an_update_that_converts_data_is_not_rolled_back_and_says_why() {
         text.contains("db-server from 1 to 2 converts data, so it is not rolled back"),
         "{text}"
     );
+    assert!(text.contains("`rebootctl rollback --allow-data-loss`"), "{text}");
+    assert!(!read_failed_verdict(&text).1, "a plain rollback is refused, so it is no next step");
 }
 
 #[test]

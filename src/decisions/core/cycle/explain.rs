@@ -240,6 +240,9 @@ fn describe_way_out_of_failure(
             "repair this machine, try `rebootctl rollback` again if it is still needed"
         }
         Some(_) if job.converts.is_none() => &format!("repair this machine {ROLLBACK_OFFER}"),
+        Some(_) if job.first_failure().is_none() => {
+            "repair this machine, or copy its data and run `rebootctl rollback --allow-data-loss`"
+        }
         _ => "repair this machine",
     };
     let then = if gate::is_halt_temporary(job, policy) {
