@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     container::{Container, ContainerHealth, RestartPolicy},
-    late_failures::describe_failure,
-    restart_loop::is_in_restart_loop,
+    late_failures::{describe_failure, keeps_restarting},
     rootless::{prefix_with_user, split_user_prefix},
     stop_reason::{WorkloadEvent, WorkloadEventKind},
     unit::{MAX_WAIT_FOR_JOB, SystemdUnit},
@@ -250,19 +249,15 @@ pub fn status_of_container(
     let name = container.workload_name();
     let uptime = container.started.map_or_default(|at| now.duration_since(at).unsigned_abs());
     if container.running || container.restarting {
-        return Some(
-            if is_in_restart_loop(container.restarts, container.started, now)
-                || (container.restarting && container.restarts > 1)
-            {
-                WorkloadStatus::Failed(format!("{name} keeps restarting"))
-            } else if container.restarting || container.is_still_starting(uptime) {
-                WorkloadStatus::Unsure(format!("{name} is still starting"))
-            } else if *health == ContainerHealth::Unhealthy {
-                WorkloadStatus::Failed(format!("{name} is unhealthy"))
-            } else {
-                WorkloadStatus::Working
-            },
-        );
+        return Some(if keeps_restarting(container, now) {
+            WorkloadStatus::Failed(format!("{name} keeps restarting"))
+        } else if container.restarting || container.is_still_starting(uptime) {
+            WorkloadStatus::Unsure(format!("{name} is still starting"))
+        } else if *health == ContainerHealth::Unhealthy {
+            WorkloadStatus::Failed(format!("{name} is unhealthy"))
+        } else {
+            WorkloadStatus::Working
+        });
     }
     if !error.is_empty() {
         return Some(WorkloadStatus::Failed(format!("{name} is not running: {error}")));
@@ -396,6 +391,8 @@ mod tests {
             (app.clone(), 'w'),
             (Container { health: ContainerHealth::Unhealthy, ..app.clone() }, 'f'),
             (Container { restarting: true, restarts: 5, ..app.clone() }, 'f'),
+            (Container { started: Some(NOW), restarts: 2, ..app.clone() }, 'w'),
+            (Container { started: Some(NOW), restarts: 3, ..app.clone() }, 'f'),
             (Container { error: "port is in use".to_owned(), ..exited(app.clone(), 128) }, 'f'),
             (exited(app, 137), '-'),
             (exited(job, 1), '-'),

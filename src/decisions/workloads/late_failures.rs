@@ -92,7 +92,7 @@ pub fn describe_crash(
     was_failing: bool,
     (confirmed, booted, now): (Timestamp, Timestamp, Timestamp),
 ) -> Option<String> {
-    let Container { restarts, started, finished, exit_code, .. } = *container;
+    let Container { started, finished, exit_code, .. } = *container;
     let uptime = started.map_or_default(|at| now.duration_since(at).unsigned_abs());
     if !container.is_started() {
         let has_crashed = !container.is_kept_up()
@@ -100,9 +100,7 @@ pub fn describe_crash(
             && finished.is_some_and(|at| at > confirmed && (was_failing || at > booted));
         return has_crashed.then(|| format!("has exited with status {exit_code}"));
     }
-    if restarts as usize >= FAILURES_OF_LOOP
-        && (container.restarting || is_in_restart_loop(restarts, started, now))
-    {
+    if keeps_restarting(container, now) {
         return Some("keeps restarting".to_owned());
     }
     let counts = was_failing || now.duration_since(confirmed) <= AUTOMATIC_ROLLBACK_PERIOD;
@@ -110,6 +108,11 @@ pub fn describe_crash(
         && container.health == ContainerHealth::Unhealthy
         && !container.is_still_starting(uptime))
     .then(|| "is unhealthy".to_owned())
+}
+
+pub(crate) fn keeps_restarting(container: &Container, now: Timestamp) -> bool {
+    container.restarts as usize >= FAILURES_OF_LOOP
+        && (container.restarting || is_in_restart_loop(container.restarts, container.started, now))
 }
 
 fn failure_times(
