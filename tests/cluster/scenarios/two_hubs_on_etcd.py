@@ -45,7 +45,9 @@ def scenario(lab: Lab) -> None:
         node.write("/root/ca.pem", pair[0].read("/etc/nginx/ca.pem"))
         hubs.join(node, printed, "--cacert", "/root/ca.pem")
     direct.write(CONFIG, hubs.SHORT_TIMES)
-    direct.rebootctl("join", "--endpoint", *lab.etcd.endpoints)
+    mistyped = direct.rebootctl("join", "--endpoint", f"{lab.etcd.endpoints[0]},http://127.0.0.1:2397").stdout
+    assert "Warning: an endpoint leads to no member" in mistyped and "127.0.0.1:2397" in mistyped, mistyped
+    assert "Warning: an endpoint" not in direct.rebootctl("join", "--endpoint", *lab.etcd.endpoints).stdout
 
     today = datetime.now(UTC).date()
     webs[0].rebootctl("config", "set", "freeze", f"{today - timedelta(1)}..{today + timedelta(2)}", "--fleet")

@@ -92,6 +92,9 @@ pub(super) async fn plan_join(
     let (drop_in, config) = drop_in.with_settings(&settings)?;
     let dir = private_temp_dir().map_err(temp_file_error)?;
     let store = Box::pin(test_connection(config.settings.clone(), &files, dir.path())).await?;
+    if !args.endpoint.is_empty() {
+        plan.warnings.extend(Box::pin(describe_wrong_endpoints(&store)).await);
+    }
     if let Some(given) = files.iter().position(|file| file.path == Path::new(HUB_TOKEN_FILE)) {
         match Box::pin(split_administrator_token(&store, &files[given].content)).await? {
             Some(split) => drop(files.splice(given..=given, split)),
@@ -103,6 +106,17 @@ pub(super) async fn plan_join(
     plan.obsolete.push(Path::new(AGENT_STATE_DIR).join(HUB_ADDRESSES_FILE));
     plan.files.extend(files.into_iter().chain(drop_in));
     Ok(())
+}
+
+/// One good endpoint passes the test of the connection. The others are no error, because their members may be down
+/// or yet to come.
+async fn describe_wrong_endpoints(store: &LockStore) -> Vec<String> {
+    let Ok(Some(cluster)) = store.etcd_cluster_status(&[]).await else { return Vec::new() };
+    let errors = cluster.endpoints_without_member().filter_map(|one| one.member_id.as_ref().err());
+    let advice = "if it is mistyped, correct it and join again";
+    errors
+        .map(|why| format!("an endpoint leads to no member of this etcd: {why}; {advice}"))
+        .collect()
 }
 
 fn has_token_of_another_machine(settings: &Settings) -> bool {

@@ -59,6 +59,7 @@ pub(super) struct SetupPlan {
     pub(super) replaces_podman_timer: bool,
     /// The options of unattended-upgrades that were not carried over.
     pub(super) left: Vec<UnmigratedOption>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl<'a> Machine<'a> {
@@ -167,6 +168,7 @@ impl<'a> Machine<'a> {
             replaces_unattended,
             replaces_podman_timer,
             left,
+            warnings: Vec::new(),
         })
     }
 

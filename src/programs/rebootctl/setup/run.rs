@@ -138,6 +138,9 @@ async fn apply_and_report(
             left.why
         );
     }
+    for warning in &plan.warnings {
+        let _ = writeln!(text, "Warning: {}.", sanitize_to_one_line(warning));
+    }
     if let Some(volume) = &machine.passphrase {
         let _ = writeln!(text, "Warning: {}.", describe_passphrase(volume));
     }
