@@ -244,7 +244,7 @@ verdict_codes! {
     /// Updates wait, and no release will bring them: the channel has none, or the newer ones have
     /// no set for this system or a condition that it does not meet.
     ReleaseBlocked = "release-blocked", Warning, "release blocked", not(&[UpToDate]),
-        run("Publish a release that mends this. To see what it needs", "rebootctl plan"),
+        run("Publish or promote a release that this machine can install. To see what it needs", "rebootctl plan"),
         holding(Updates);
     /// Installed packages that the release does not list have updates. A channel's timer adds
     /// them to its next release. Without one, add a set from such a machine.

@@ -162,7 +162,10 @@ fn step_to_release(fleet: &Fleet, names: &[&str], package: &str, code: &KeepBack
     use KeepBackCode as Code;
     let package = shell_operand(package);
     let change = |key: &str| {
-        (format!("Change packages.{key}. To apply that"), "systemctl reload lockkeeperd".to_owned())
+        let advice = format!(
+            "Change packages.{key} (`rebootctl config show --origin` says where it is set). To apply that"
+        );
+        (advice, "systemctl reload lockkeeperd".to_owned())
     };
     let with_package =
         |advice: &str, command: &str| (advice.to_owned(), format!("{command} {package}"));
@@ -175,9 +178,10 @@ fn step_to_release(fleet: &Fleet, names: &[&str], package: &str, code: &KeepBack
         Code::Held => {
             ("To end the hold".to_owned(), format!("apt-mark unhold {package} && rebootctl check"))
         }
-        Code::Pinned | Code::Downgrade => {
-            with_package("Change the pin in apt's preferences. To see it", "apt-cache policy")
-        }
+        Code::Pinned | Code::Downgrade => with_package(
+            "Change the pin in /etc/apt/preferences or preferences.d. To see it",
+            "apt-cache policy",
+        ),
         Code::Removes | Code::Removed | Code::Unmet => {
             with_package("To decide on it by hand", "rebootctl run -- apt-get install")
         }
