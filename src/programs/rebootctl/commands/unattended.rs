@@ -223,7 +223,9 @@ fn format_unattended_upgrades_status(document: &UnattendedMigrationOutput) -> St
         return if document.dry_run {
             format!("{file} would be written, and unattended-upgrades would be disabled.\n")
         } else {
-            format!("unattended-upgrades is disabled. To enable it again: rm {file}\n")
+            format!(
+                "unattended-upgrades is disabled. To switch back, remove {file}, set strategy = \"off\", and reload lockkeeperd.\n"
+            )
         };
     }
     let refusal = document.not_switched_over.as_ref();
