@@ -255,9 +255,6 @@ pub fn format_status(doc: &AgentStatusDoc, now: Timestamp) -> String {
     for also in &doc.also {
         let _ = writeln!(text, "  note: {}: {}", also.code, format_verdict(also, now));
     }
-    if let Some(problem) = &doc.config_problem {
-        let _ = writeln!(text, "  the changed configuration is not in effect: {problem}");
-    }
     text
 }
 
