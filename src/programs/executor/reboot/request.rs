@@ -32,13 +32,9 @@ pub async fn reboot_if_boot_id_is_current(
     if context.systemd.current_boot_id().await?.0 != boot_id {
         return Ok(RebootReport::AlreadyHappened);
     }
-    let blocker = image_plan::trial_blocking_reboot(&context.layout);
-    if let Some(reason) = blocker.map_err(WorkloadError::Slots)? {
-        warn!("refusing to reboot: {reason}");
-        return Ok(RebootReport::Refused(Refusal::new(
-            CycleBlockerKind::Trial,
-            reason.to_string(),
-        )));
+    if let Some(refusal) = find_image_trial_refusal(context)? {
+        warn!("refusing to reboot: {}", refusal.reason);
+        return Ok(RebootReport::Refused(refusal));
     }
     if let Some(refused) = refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
@@ -74,10 +70,8 @@ pub async fn reboot_if_boot_id_is_current(
 pub(crate) async fn find_reboot_refusal(
     context: &ExecutorContext,
 ) -> Result<Option<Refusal>, WorkloadError> {
-    if let Some(why) =
-        image_plan::trial_blocking_reboot(&context.layout).map_err(WorkloadError::Slots)?
-    {
-        return Ok(Some(Refusal::new(CycleBlockerKind::Trial, why.to_string())));
+    if let Some(refusal) = find_image_trial_refusal(context)? {
+        return Ok(Some(refusal));
     }
     let failures = config_test::failing_config_tests(context).await;
     // The tests say nothing about the system that a rollback returns to.
@@ -89,6 +83,11 @@ pub(crate) async fn find_reboot_refusal(
     }
     Ok(describe_config_test_refusal(&failures)
         .map(|reason| Refusal::new(CycleBlockerKind::ConfigTest, reason)))
+}
+
+fn find_image_trial_refusal(context: &ExecutorContext) -> Result<Option<Refusal>, WorkloadError> {
+    let why = image_plan::trial_blocking_reboot(&context.layout).map_err(WorkloadError::Slots)?;
+    Ok(why.map(|why| Refusal::new(CycleBlockerKind::Trial, why.to_string())))
 }
 
 fn kernel_refusal(reason: String) -> Refusal {
