@@ -330,8 +330,8 @@ fn the_switch_over_disables_unattended_upgrades_and_is_reversible() {
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert_eq!(code, 0, "{text}");
     let file = machine.path(SWITCH_OVER_FILE);
-    let way_back = format!("remove {}, set strategy = \"off\"", file.display());
-    assert!(text.contains(&way_back), "{text}");
+    let advice = format!("remove {}, set strategy = \"off\"", file.display());
+    assert!(text.contains(&advice), "{text}");
     let apt_values = || {
         let options =
             ["APT::Periodic::Unattended-Upgrade", "Unattended-Upgrade::InstallOnShutdown"];
